@@ -285,7 +285,7 @@ static PyObject *share_out(PyObject *module, PyObject *const *args, Py_ssize_t n
     Py_RETURN_NONE;
 }
 
-/* ---------------------------------------------------------------- any column: streams/rows/rows.py, columns.py */
+/* ---------------------------------------------------------------- any column: streams/rows/batch.py, columns.py */
 
 PyDoc_STRVAR(has_none_doc,
              "has_none(column) -> bool | None\n\n"

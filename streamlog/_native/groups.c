@@ -1,4 +1,4 @@
-/* The loops of an aggregation: streams/rows/groupwise.py and streams/steps/aggregates/members.py.
+/* The loops of an aggregation: streams/rows/group_reduce.py and streams/steps/aggregates/members.py.
 
    Hashing, comparing and adding can run Python code, so the loops check the sizes of their inputs for each row
    and own the references that they use. */

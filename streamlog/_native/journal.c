@@ -65,7 +65,7 @@ static unsigned char *put_change(unsigned char *to, PyObject *change) {
     return (unsigned char *)memcpy(to, PyBytes_AS_STRING(change), length) + length;
 }
 
-/* Serialize a `journal_format.Entry` as a frame, and return its size, or 0 on failure. */
+/* Serialize a `journal_format.JournalEntry` as a frame, and return its size, or 0 on failure. */
 static size_t put_entry(unsigned char *frame, int64_t sequence, PyObject *name, PyObject *const *changes, Py_ssize_t count) {
     Py_ssize_t name_size;
     const char *text = name == NULL ? NULL : PyUnicode_AsUTF8AndSize(name, &name_size);

@@ -1,4 +1,4 @@
-/* Decode some fields of JSON objects directly into columns: sql/columns/value_formats.py and typed_json.py.
+/* Decode some fields of JSON objects directly into columns: sql/formats/value_formats.py and typed_json.py.
 
    msgspec is the reference. This scanner accepts only JSON that msgspec accepts with the same result, and lists the
    other records for the caller to decode. It creates constants, short numbers and unescaped strings itself, and

@@ -1,4 +1,4 @@
-/* Ordering the records of several partitions by time: streams/rows/rows.py and streams/tasks/intake.py. */
+/* Ordering the records of several partitions by time: streams/rows/batch.py and streams/tasks/intake.py. */
 #include "speedups.h"
 
 /* Read an int that fits into 64 bits. Returns whether the object is one. */

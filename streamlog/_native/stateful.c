@@ -1,4 +1,4 @@
-/* The inner loops of joins and of stored rows: streams/steps/join_candidates.py and sql/persistent/stored_rows.py. */
+/* The inner loops of joins and of stored rows: streams/steps/joins/candidates.py and sql/persistent/nested/stored_rows.py. */
 #include "speedups.h"
 
 #include <datetime.h>

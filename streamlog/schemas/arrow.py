@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import may_be_registered
 from streamlog.schemas.registry import registry_of
-from streamlog.schemas.shapes import Convert, Shape, conversion, decode_exactly, from_json, to_json
+from streamlog.schemas.shapes import Convert, TypeShape, conversion, decode_exactly, from_json, to_json
 from streamlog.schemas.tables import TopicSchema
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class RegisteredColumns:
 
     def __init__(self, arrow: Any, cluster: Cluster, topic: str) -> None:
         self._arrow, self._registry, self._topic = arrow, registry_of(cluster), topic
-        self._shape: Shape | None = None
+        self._shape: TypeShape | None = None
 
     def empty(self) -> Any:
         """Return an empty array of the subject's type, or None if there is no subject."""
@@ -77,13 +77,13 @@ class RegisteredColumns:
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
 
-    def _plain(self, data: bytes, shape: Shape) -> Any:
+    def _plain(self, data: bytes, shape: TypeShape) -> Any:
         """Decode JSON that was written without the registry."""
         if frame := frames.frame_of(data):
             raise ValueError(f"the registry has no schema with the id {frames.identifier(frame)}")
         return _applied(from_json(shape), [decode_exactly(data)])[0]
 
-    def _type(self, shape: Shape) -> Any:
+    def _type(self, shape: TypeShape) -> Any:
         arrow = self._arrow
         if shape.kind == "record":
             return arrow.struct([(field.name, self._type(field.shape)) for field in shape.fields])
@@ -107,7 +107,7 @@ def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
         raise ValueError(f"the value does not have the shape of its topic's schema: {error}") from None
 
 
-def _with_json_text(shape: Shape) -> Convert | None:
+def _with_json_text(shape: TypeShape) -> Convert | None:
     """Return the function that replaces the parts of a value whose kind is `any` with their JSON."""
     if shape.kind == "any":
         return lambda value: to_json(value).decode()

@@ -8,7 +8,7 @@ from typing import Any, Final
 from streamlog.schemas.formats.avro_names import NAME
 from streamlog.schemas.formats.parsed import dumped
 from streamlog.schemas.formats.parsing import parse, require_format
-from streamlog.schemas.shapes import Field, Misfit, Shape
+from streamlog.schemas.shapes import Field, Misfit, TypeShape
 
 RECORD_NAME: Final = "Row"
 _AVRO: Final[dict[str, Any]] = {
@@ -39,7 +39,7 @@ _PROTOBUF_IMPORTS: Final = {
 }
 
 
-def schema_of(type: str, shape: Shape, previous: Shape | None = None) -> str:
+def schema_of(type: str, shape: TypeShape, previous: TypeShape | None = None) -> str:
     """Return the text of a schema. Raise Misfit if the format cannot express a field.
 
     Args:
@@ -65,12 +65,12 @@ def _checked(field: Field, format: str) -> Field:
     return field
 
 
-def _untyped(shape: Shape, format: str) -> Misfit:
+def _untyped(shape: TypeShape, format: str) -> Misfit:
     example = "DECIMAL(20, 4)" if shape.kind == "decimal" else "BIGINT or STRING"
     return Misfit(f"{format} needs an exact type; CAST it, for example to {example}")
 
 
-def _avro(shape: Shape, name: str) -> Any:
+def _avro(shape: TypeShape, name: str) -> Any:
     if shape.element is not None:
         child = "items" if shape.kind == "array" else "values"
         return {"type": shape.kind, child: ["null", _avro(shape.element, name)]}
@@ -90,8 +90,8 @@ def _avro(shape: Shape, name: str) -> Any:
     return {"type": "record", "name": name, "fields": fields}
 
 
-def _json(shape: Shape) -> dict[str, Any]:
-    def nullable(inner: Shape) -> dict[str, Any]:
+def _json(shape: TypeShape) -> dict[str, Any]:
+    def nullable(inner: TypeShape) -> dict[str, Any]:
         schema = _json(inner)
         return schema and {**schema, "type": [schema["type"], "null"]}
 
@@ -112,7 +112,7 @@ def _json(shape: Shape) -> dict[str, Any]:
     return schema
 
 
-def _fill_message(file: Any, message: Any, scope: str, shape: Shape, previous: Shape | None) -> None:
+def _fill_message(file: Any, message: Any, scope: str, shape: TypeShape, previous: TypeShape | None) -> None:
     before = {field.name: field for field in (previous.fields if previous else ()) if field.number}
     highest = max((field.number or 0 for field in before.values()), default=0)
     for field in shape.fields:
@@ -128,7 +128,7 @@ def _fill_message(file: Any, message: Any, scope: str, shape: Shape, previous: S
 
 
 def _fill_field(
-    file: Any, message: Any, scope: str, field: Any, shape: Shape, previous: Shape | None
+    file: Any, message: Any, scope: str, field: Any, shape: TypeShape, previous: TypeShape | None
 ) -> None:
     name = "".join(part[:1].upper() + part[1:] for part in field.name.split("_"))
     field.label = field.LABEL_OPTIONAL if shape.element is None else field.LABEL_REPEATED

@@ -64,7 +64,7 @@ class Field(msgspec.Struct, frozen=True):
     """A field of a record."""
 
     name: str
-    shape: Shape
+    shape: TypeShape
     default: Any = None
     is_nullable: bool = True
     aliases: tuple[str, ...] = ()
@@ -74,11 +74,11 @@ class Field(msgspec.Struct, frozen=True):
     """The Protobuf message that has the field. The number means something else in other messages."""
 
 
-class Shape(msgspec.Struct, frozen=True):
+class TypeShape(msgspec.Struct, frozen=True):
     """A type. `element` belongs to arrays and maps, `fields` to records, and `precision` to decimals."""
 
     kind: str
-    element: Shape | None = None
+    element: TypeShape | None = None
     fields: tuple[Field, ...] = ()
     precision: int | None = None
     scale: int | None = None
@@ -110,10 +110,10 @@ class Shape(msgspec.Struct, frozen=True):
         return named[0] if named else next((one for one in self.fields if wanted.name in one.aliases), None)
 
 
-ANY: Final = Shape("any")
+ANY: Final = TypeShape("any")
 
 
-def either(shapes: Iterable[Shape]) -> Shape:
+def either(shapes: Iterable[TypeShape]) -> TypeShape:
     """Return the shape of a value that has any one of several shapes. Records contribute all their fields."""
     first, *others = [*shapes] or [ANY]
     if all(other == first for other in others):
@@ -124,22 +124,22 @@ def either(shapes: Iterable[Shape]) -> Shape:
         for field in (field for shape in (first, *others) for field in shape.fields):
             fields.setdefault(field.name, []).append(field)
         merged = [Field(name, either(one.shape for one in same)) for name, same in fields.items()]
-        return Shape("record", fields=tuple(merged))
+        return TypeShape("record", fields=tuple(merged))
     if len(kinds) == 1 and any(one.per_second for one in (first, *others)):
-        return Shape(first.kind)
-    return Shape("long") if kinds == {"int", "long"} else ANY
+        return TypeShape(first.kind)
+    return TypeShape("long") if kinds == {"int", "long"} else ANY
 
 
-def widened(shape: Shape, other: Shape) -> Shape:
+def widened(shape: TypeShape, other: TypeShape) -> TypeShape:
     """Return `shape` with decimals that also hold the corresponding values of another version exactly."""
     if shape.kind != other.kind or shape == other:
         return shape
     if shape.kind == "decimal":
         if shape.precision is None or other.precision is None:
-            return Shape("decimal")
+            return TypeShape("decimal")
         scale = max(shape.scale or 0, other.scale or 0)
         whole = max(shape.precision - (shape.scale or 0), other.precision - (other.scale or 0))
-        return Shape("decimal", precision=whole + scale, scale=scale)
+        return TypeShape("decimal", precision=whole + scale, scale=scale)
     if shape.element is not None and other.element is not None:
         return replace(shape, element=widened(shape.element, other.element))
     pairs = [(field, other.counterpart(field)) for field in shape.fields]
@@ -200,7 +200,7 @@ def _lenient(convert: Convert) -> Convert:
     return lenient
 
 
-def conversion(source: Shape, target: Shape) -> Convert | None:
+def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
     """Return the function that converts non-null values to another version's shape, or None if they have it.
 
     UUIDs become strings, because no table has a type for them.
@@ -222,7 +222,7 @@ def conversion(source: Shape, target: Shape) -> Convert | None:
     return convert and _lenient(convert)
 
 
-def field_reader(record: Shape, wanted: Field) -> Convert:
+def field_reader(record: TypeShape, wanted: Field) -> Convert:
     """Return a function that reads a field of another version from a value of the shape `record`."""
     default, found = record.default_of(wanted), record.counterpart(wanted)
     if found is None:
@@ -233,7 +233,7 @@ def field_reader(record: Shape, wanted: Field) -> Convert:
     return lambda value: None if (one := value.get(name, default)) is None else convert(one)
 
 
-def field_column(record: Shape, wanted: Field, values: list[Any]) -> list[Any]:
+def field_column(record: TypeShape, wanted: Field, values: list[Any]) -> list[Any]:
     """Apply `field_reader` to many values, of which none is None."""
     found, default = record.counterpart(wanted), wanted.default
     if found is None or conversion(found.shape, wanted.shape) is not None:
@@ -262,7 +262,7 @@ def _each(kind: str, convert: Convert | None) -> Convert | None:
 # -- JSON ------------------------------------------------------------------------------------------------
 
 
-def to_json(value: Any, shape: Shape | None = None) -> bytes:
+def to_json(value: Any, shape: TypeShape | None = None) -> bytes:
     """Encode a decoded value as JSON. Numbers that JSON lacks become strings, such as "NaN"."""
     data = _encode(value)
     if b"null" in data and (shape is None or shape.contains("double", "any")):
@@ -278,7 +278,7 @@ def _finite(value: Any) -> Any:
     return [_finite(one) for one in value] if isinstance(value, list) else value
 
 
-def from_json(shape: Shape, is_lenient: bool = False) -> Convert | None:
+def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
     """Return the function that converts the result of `decode_exactly` to a shape, or None if it has it.
 
     The function raises `Misfit` for a malformed string, unless `is_lenient` is true. It leaves other

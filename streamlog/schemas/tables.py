@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.schemas.decoding import Group
 from streamlog.schemas.registry import Registry
-from streamlog.schemas.shapes import Field, Shape, either, widened
+from streamlog.schemas.shapes import Field, TypeShape, either, widened
 
 
 class TopicSchema:
@@ -43,7 +43,7 @@ class TopicSchema:
                 messages[codec.descriptor.full_name] += len(rows)
         self._messages: list[str | None] = [name for name, _ in messages.most_common()] or [None]
 
-    def _shape_of(self, schema: Any) -> Shape | None:
+    def _shape_of(self, schema: Any) -> TypeShape | None:
         if schema.type != "PROTOBUF":
             return self._shape_of_message(schema, None)
         found = [shape for name in self._messages if (shape := self._shape_of_message(schema, name))]
@@ -53,15 +53,15 @@ class TopicSchema:
         for field in (field for shape in found for field in shape.fields):
             first = fields.setdefault(field.name, field)
             fields[field.name] = replace(first, shape=either([first.shape, field.shape]))
-        return Shape("record", fields=tuple(fields.values()))
+        return TypeShape("record", fields=tuple(fields.values()))
 
-    def _shape_of_message(self, schema: Any, message: str | None) -> Shape | None:
+    def _shape_of_message(self, schema: Any, message: str | None) -> TypeShape | None:
         try:
             return self._registry.writer(schema, message).codec.shape
         except SchemaNotFoundError:
             return None
 
-    def _history(self) -> Iterator[Shape]:
+    def _history(self) -> Iterator[TypeShape]:
         """Yield the shapes of the data that was seen, and then those of the subject's versions, newest first."""
         yield from (writer.codec.shape for writer in self._seen)
         registry = self._registry
@@ -70,7 +70,7 @@ class TopicSchema:
                 yield shape
 
     @cached_property
-    def shape(self) -> Shape:
+    def shape(self) -> TypeShape:
         """The shape. Its decimals are wide enough for the values of every version."""
         shape = self._latest and self._shape_of(self._latest)
         shape = shape or either(writer.codec.shape for writer in self._seen)
@@ -84,7 +84,7 @@ class TopicSchema:
         return found or next(filter(None, (named(shape, name) for shape in self._history())), None)
 
 
-def named(record: Shape, name: str) -> Field | None:
+def named(record: TypeShape, name: str) -> Field | None:
     """Return a record's field, preferring an exact match of the name to one in another letter case."""
     matches = [field for field in record.fields if field.name.upper() == name.upper()]
     return next((field for field in matches if field.name == name), matches[0] if matches else None)

@@ -12,20 +12,20 @@ from streamlog.errors import AuthorizationError, IllegalStateError, NonEmptyGrou
 from streamlog.runtime import new_lock
 from streamlog.sql.execution import warn
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.catalogue import TOPIC, Catalogue, Entry
-from streamlog.sql.persistent.catching_up import CatchUp
-from streamlog.sql.persistent.migration import migrate
+from streamlog.sql.persistent.catalogue.entries import TOPIC, Catalogue, CatalogueEntry
+from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
 from streamlog.sql.persistent.planner import Planner
-from streamlog.sql.persistent.query_group import QueryGroup
-from streamlog.sql.persistent.status import Status, Statuses
-from streamlog.sql.persistent.workers import Workers
-from streamlog.sql.pull.materialised import Stores
-from streamlog.sql.statements.assertions import Asserted
+from streamlog.sql.persistent.workers.catch_up import CatchUp
+from streamlog.sql.persistent.workers.migration import migrate
+from streamlog.sql.persistent.workers.query_group import QueryGroup
+from streamlog.sql.persistent.workers.supervisor import Workers
+from streamlog.sql.pull.materialized_tables import MaterializedTables
+from streamlog.sql.statements.assertions import AssertedOffsets
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.sql import syntax
-    from streamlog.sql.persistent.bad_records import Policy
+    from streamlog.sql.persistent.workers.error_policy import ErrorPolicy
     from streamlog.streams.app import Streams
 
 
@@ -36,23 +36,23 @@ class Context:
         self.cluster = cluster
         self.catalogue = Catalogue(cluster)
         self.planner = Planner(cluster, self.catalogue)
-        self.statuses = Statuses(self.catalogue.log)
+        self.statuses = QueryStatuses(self.catalogue.log)
         self.workers = Workers(cluster, self.catalogue, self.statuses, self._application, self.group)
         self.catch_up_queries = CatchUp(cluster, self.catalogue, self.statuses, self.workers, self.group)
         """Brings the given queries up to date, in order."""
-        self.stores = Stores(self)
-        self.asserted = Asserted()
+        self.stores = MaterializedTables(self)
+        self.asserted = AssertedOffsets()
         self.changing = new_lock()
         """The lock that a statement holds while it reads and then modifies the catalogue."""
 
-    def _application(self, entry: Entry) -> Streams:
+    def _application(self, entry: CatalogueEntry) -> Streams:
         """Migrate a persistent query if necessary, and build the application that runs it."""
         migrate(self.cluster, self.catalogue, self.planner, entry)
         app = self.planner.application(entry)
         app.program.kind = "query"
         return app
 
-    def queries_behind(self, names: Sequence[str] | None) -> list[Entry]:
+    def queries_behind(self, names: Sequence[str] | None) -> list[CatalogueEntry]:
         """Return the unpaused queries that feed the given streams and tables, upstream queries first.
 
         Args:
@@ -62,11 +62,11 @@ class Context:
             names = [entry.into or entry.name for entry in self.catalogue.entries().values() if entry.query]
         return [entry for entry in self.planner.feeding(names) if not entry.is_paused]
 
-    def group(self, entry: Entry) -> QueryGroup:
+    def group(self, entry: CatalogueEntry) -> QueryGroup:
         """Return the view of the processes that run a query."""
         return QueryGroup(self.cluster, entry.name, self.planner.inputs(entry), self.planner.output(entry))
 
-    def state_of(self, entry: Entry) -> str:
+    def state_of(self, entry: CatalogueEntry) -> str:
         """Return a query's state in the whole cluster: "running", "paused", "failed" or "waiting"."""
         if entry.is_paused:
             return "paused"
@@ -79,11 +79,11 @@ class Context:
             warn([ResultWarning(message, 0)])
         return "waiting" if self.status_of(entry).error is None else "failed"
 
-    def status_of(self, entry: Entry) -> Status:
+    def status_of(self, entry: CatalogueEntry) -> QueryStatus:
         """Return a query's status, including what this process has not published yet."""
         return self.workers.status_of(entry.name)
 
-    def set_policy(self, text: str, node: syntax.Node, entry: Entry, policy: Policy) -> None:
+    def set_policy(self, text: str, node: syntax.Node, entry: CatalogueEntry, policy: ErrorPolicy) -> None:
         """Set the error policy of an entry that is about to be stored.
 
         Raises:
@@ -95,7 +95,7 @@ class Context:
             message = f"dead_letters={policy.dead_letters!r} is a topic that the query reads or writes"
             raise error_at(text, node.at, node.width, message)
 
-    def pause(self, entry: Entry) -> None:
+    def pause(self, entry: CatalogueEntry) -> None:
         """Pause a query, and wait until it has stopped in every process.
 
         Raises:
@@ -111,7 +111,7 @@ class Context:
 
         self.group(entry).wait_until_stopped(unless=is_resumed)
 
-    def end(self, entry: Entry) -> None:
+    def end(self, entry: CatalogueEntry) -> None:
         """Stop a query in every process, and delete its state and status."""
         self.pause(entry)
         self.group(entry).wait_until_released()

@@ -27,7 +27,7 @@ _WORDS: Final = re.compile(
 _UNCLOSED: Final = {"'": "string", '"': "quoted name", "`": "quoted name", "/": "comment"}
 
 
-class Word(NamedTuple):
+class Token(NamedTuple):
     """A token. Its `kind` is "number", "text", "quoted", "word", "variable", "sign" or "end"."""
 
     kind: str
@@ -39,7 +39,7 @@ class Word(NamedTuple):
     width: int
 
 
-def words_of(text: str) -> list[Word]:
+def words_of(text: str) -> list[Token]:
     """Split SQL text into tokens, followed by an "end" token.
 
     Raises:
@@ -62,12 +62,12 @@ def words_of(text: str) -> list[Word]:
             raise error_at(text, at, len(word), message)
         if kind in ("text", "quoted"):
             quote = word[0]
-            words.append(Word(kind, word[1:-1].replace(quote * 2, quote), "", at, len(word)))
+            words.append(Token(kind, word[1:-1].replace(quote * 2, quote), "", at, len(word)))
         elif kind != "space":
             upper = word.upper() if kind in ("word", "sign") else ""
-            words.append(Word(kind, word, upper, at, len(word)))
+            words.append(Token(kind, word, upper, at, len(word)))
         at = found.end()
-    words.append(Word("end", "the end", "", len(text), 1))
+    words.append(Token("end", "the end", "", len(text), 1))
     return words
 
 

@@ -21,7 +21,7 @@ ENTRIES_MAX: Final = 100_000
 _PAGE_OFFSETS: Final = 1024
 
 
-class Origin(msgspec.Struct):
+class BlockOrigin(msgspec.Struct):
     """A decoded block of records."""
 
     columns: Callable[[], Mapping[str, Sequence[Any]]]
@@ -33,7 +33,7 @@ class Origin(msgspec.Struct):
 
 class _Trace:
     def __init__(self) -> None:
-        self.origin: Origin | None = None
+        self.origin: BlockOrigin | None = None
         self.counts: dict[Hashable, int] = {}
         self.pages: dict[Hashable, int] = {}
         """Bit sets of the offsets that have been counted."""
@@ -52,7 +52,7 @@ def tracing() -> Iterator[None]:
         _trace.reset(token)
 
 
-def announce(origin: Origin | None) -> None:
+def announce(origin: BlockOrigin | None) -> None:
     """Record the block that the following expressions are evaluated on, or None if it has no positions."""
     if (trace := _trace.get()) is not None:
         trace.origin = origin

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
-from streamlog.sql.parsing.rewriting import changed
+from streamlog.sql.parsing.tree_transforms import changed
 
 FIRST_SEMANTICS: Final = 1
 SEMANTICS: Final = 2

@@ -14,15 +14,15 @@ from streamlog.sql import syntax
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
-from streamlog.sql.functions.functions import register
+from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.timestamps import in_utc
 from streamlog.sql.functions.types import type_of
-from streamlog.sql.parsing.parser import Part, parse_type
-from streamlog.sql.parsing.rewriting import with_counts
-from streamlog.sql.persistent.bad_records import marking_errors
-from streamlog.sql.persistent.catalogue import ConcurrentChangeError
-from streamlog.sql.persistent.push_query import Changes, push
-from streamlog.sql.pull.prepared import Prepared
+from streamlog.sql.parsing.parser import ScriptStatement, parse_type
+from streamlog.sql.parsing.tree_transforms import with_counts
+from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
+from streamlog.sql.persistent.workers.error_policy import marking_errors
+from streamlog.sql.persistent.workers.push_query import Changes, push
+from streamlog.sql.pull.prepared import PreparedQueries
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
 
@@ -41,7 +41,7 @@ class Sql:
 
     def __init__(self, cluster: Cluster) -> None:
         self._context = Context(cluster)
-        self._prepared = Prepared(self._context)
+        self._prepared = PreparedQueries(self._context)
         self._scripts = Scripts(self._context, self._rows)
 
     def __call__(
@@ -81,7 +81,7 @@ class Sql:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
 
-    def _rows(self, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+    def _rows(self, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
         check_cancelled()
         if part.has_counts:
             part = part._replace(statement=with_counts(text, part.statement, parameters))
@@ -176,7 +176,7 @@ _CHANGES: Final = (
     syntax.CreateType,
     syntax.DropType,
 )
-_STATEMENTS: Final[dict[type, Callable[[Context, str, Part, Sequence[Any]], Rows]]] = {
+_STATEMENTS: Final[dict[type, Callable[[Context, str, ScriptStatement, Sequence[Any]], Rows]]] = {
     syntax.Create: definitions.create,
     syntax.CreateAs: definitions.create_as,
     syntax.Drop: definitions.drop,

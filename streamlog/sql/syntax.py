@@ -198,7 +198,7 @@ Expression = Union[  # noqa: UP007 (forward references)
 # -- queries ---------------------------------------------------------------------------------------------
 
 
-class Source(Node, frozen=True):
+class TableReference(Node, frozen=True):
     """A stream, table, topic or subquery in a FROM or JOIN clause.
 
     A source with neither a name nor a query produces a single row.
@@ -220,7 +220,7 @@ class Source(Node, frozen=True):
 class Join(Node, frozen=True):
     kind: str
     """INNER, LEFT, RIGHT or FULL."""
-    source: Source
+    source: TableReference
     on: Expression
     before_ms: int | None = None
     after_ms: int | None = None
@@ -256,7 +256,7 @@ class Order(Node, frozen=True):
 
 class Query(Node, frozen=True):
     select: tuple[Selected, ...]
-    source: Source
+    source: TableReference
     joins: tuple[Join, ...] = ()
     window: Window | None = None
     where: Expression | None = None
@@ -267,7 +267,7 @@ class Query(Node, frozen=True):
     limit: int | None = None
     offset: int = 0
     counts: tuple[tuple[str, Parameter], ...] = ()
-    """The placeholders given for `limit` and `offset`. See `rewriting.with_counts`."""
+    """The placeholders given for `limit` and `offset`. See `tree_transforms.with_counts`."""
     is_distinct: bool = False
     """Whether duplicate rows are removed."""
     emit: str | None = None

@@ -66,7 +66,7 @@ _FIELDS: Final[type[Any]] = tuple[int, int, int, list[tuple[str, bytes, int, int
 """A `SteadyState` as it is read. Analyzing the classes would take msgspec a tenth of the time of an opening."""
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True):
+class JournalEntry(msgspec.Struct, frozen=True, array_like=True):
     """One commit. `_native/journal.c` writes the same layout."""
 
     sequence: int
@@ -122,14 +122,14 @@ def read_steady_state(descriptor: int) -> SteadyState | None:
     return SteadyState(number, position, sequence, [SteadyStore(*store) for store in stores], boot_id)
 
 
-def read_entries(descriptor: int, state: SteadyState) -> Iterator[Entry]:
+def read_entries(descriptor: int, state: SteadyState) -> Iterator[JournalEntry]:
     """Yield the entries after a steady state, up to the first that is missing or torn.
 
     Each entry follows the previous one, or is at the start of the ring if it did not fit there.
     """
     position, sequence = state.position, state.sequence
     while True:
-        frames = (read_frame(descriptor, start, RING_END, Entry) for start in (position, RING_START))
+        frames = (read_frame(descriptor, start, RING_END, JournalEntry) for start in (position, RING_START))
         frame = next((one for one in frames if one and one[0].sequence == sequence), None)
         if frame is None:
             return

@@ -15,8 +15,8 @@ from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import is_main_thread
 from streamlog.streams.program import Program
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.expressions import Column, Selector
-from streamlog.streams.rows.faults import check_on_error
+from streamlog.streams.rows.error_policy import check_on_error
+from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.topology import StoreSpec
 from streamlog.streams.steps.source import source
 from streamlog.streams.stream import Stream
@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
     from streamlog.client.report import Report
     from streamlog.client.serde import Serde
-    from streamlog.streams.running.background import Block
-    from streamlog.streams.running.describing import Description
+    from streamlog.streams.running.background import ContextRun
+    from streamlog.streams.running.description import Description
     from streamlog.streams.running.views import StoreView
-    from streamlog.streams.steps.global_table import GlobalTable
+    from streamlog.streams.steps.joins.global_table import GlobalTable
 
     class AsyncCluster(Protocol):
         """A `streamlog.aio` cluster."""
@@ -139,7 +139,7 @@ class Streams(SuggestsNames):
         self.program.is_started = hasattr(cluster, "_blocking")
         self._sources: dict[tuple[str, str, str], Stream[Any, Any]] = {}
         self._views: dict[str, StoreView] = {}
-        self._blocks: list[Block] = []
+        self._blocks: list[ContextRun] = []
 
     def __repr__(self) -> str:
         return f"<Streams {self.name!r}, {len(self.program.topology.nodes)} steps>"
@@ -229,7 +229,7 @@ class Streams(SuggestsNames):
             return self._sources[identity]
         program = self.program
         format = program.format(value, "value")
-        column = None if timestamp is None else Column(timestamp, "timestamp")
+        column = None if timestamp is None else ColumnFunction(timestamp, "timestamp")
         max_ahead_ms = None if max_ahead is None else duration_ms(max_ahead, "max_ahead")
         node = program.add(source(topic, format, column, max_ahead_ms))
         stream = program.stream(node, program.format(key, "key"), format)
@@ -278,7 +278,7 @@ class Streams(SuggestsNames):
         Raises:
             ConfigError: An argument is invalid, or the application is running.
         """
-        from streamlog.streams.steps.keeping import kept
+        from streamlog.streams.steps.materialize import kept
 
         if others:
             raise unknown_argument(Streams.table, others)
@@ -314,7 +314,7 @@ class Streams(SuggestsNames):
         Raises:
             ConfigError: An argument is invalid, or the application is running.
         """
-        from streamlog.streams.steps.global_table import GlobalTable
+        from streamlog.streams.steps.joins.global_table import GlobalTable
 
         if others:
             raise unknown_argument(Streams.global_table, others)
@@ -345,7 +345,7 @@ class Streams(SuggestsNames):
         """
 
         def decorate(function: Callable[..., Any]) -> Stream[Any, Any]:
-            from streamlog.streams.steps.processing import every
+            from streamlog.streams.steps.processor import every
 
             return every(self.program, interval, store, time, function)
 
@@ -372,7 +372,7 @@ class Streams(SuggestsNames):
                 forever.
         """
         from streamlog.streams.running.background import reporting_failure
-        from streamlog.streams.running.running import run
+        from streamlog.streams.running.main_loop import run
 
         with nullcontext() if is_main_thread() else reporting_failure(self.program):
             run(self.program, stop_at_end)
@@ -413,7 +413,7 @@ class Streams(SuggestsNames):
             IllegalStateError: The application is running, in this process or another.
             ConfigError: The application computes no store with this name.
         """
-        from streamlog.streams.running.resetting import reset
+        from streamlog.streams.running.reset import reset
 
         reset(self.program, store)
 
@@ -423,7 +423,7 @@ class Streams(SuggestsNames):
         Returns:
             The description, a string. Its `svg` attribute is a diagram.
         """
-        from streamlog.streams.running.describing import describe
+        from streamlog.streams.running.description import describe
 
         return describe(self.program)
 
@@ -462,9 +462,9 @@ class Streams(SuggestsNames):
 
     def __enter__(self) -> Streams:
         """Start the application in a background thread."""
-        from streamlog.streams.running.background import Block
+        from streamlog.streams.running.background import ContextRun
 
-        block = Block(self.program)
+        block = ContextRun(self.program)
         block.enter()
         self._blocks.append(block)
         return self
@@ -476,9 +476,9 @@ class Streams(SuggestsNames):
         """Start the application in a background thread. Its `async def` steps run on the current loop."""
         import asyncio
 
-        from streamlog.streams.running.background import Block
+        from streamlog.streams.running.background import ContextRun
 
-        block = Block(self.program, asyncio.get_running_loop())
+        block = ContextRun(self.program, asyncio.get_running_loop())
         await block.enter_async()
         self._blocks.append(block)
         return self

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.awaiting import blocking
-from streamlog.streams.rows.expressions import Column, Selector, col
+from streamlog.streams.rows.async_calls import blocking
+from streamlog.streams.rows.expressions import ColumnFunction, Selector, col
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import Node, plain_name
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
@@ -31,7 +31,9 @@ V = TypeVar("V")
 class Grouped(SuggestsNames, Generic[K, V]):
     """A stream or table whose records are grouped by a key. `group_by` and `group_by_key` return one."""
 
-    def __init__(self, of: Stream[Any, V] | Table[Any, V], key: Column | None, key_format: Format) -> None:
+    def __init__(
+        self, of: Stream[Any, V] | Table[Any, V], key: ColumnFunction | None, key_format: Format
+    ) -> None:
         self._of = of
         self._key = key
         self._key_format = key_format
@@ -151,9 +153,9 @@ class Grouped(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `n` is not a positive integer.
         """
-        from streamlog.streams.ranking import Top, WindowTop, top_of_groups
+        from streamlog.streams.top_n import TopArguments, WindowTop, top_of_groups
 
-        arguments = Top(n, by, smallest)
+        arguments = TopArguments(n, by, smallest)
         if self._windows is not None and not self._is_table:
             return self.aggregate(store, WindowTop(arguments))
         return top_of_groups(self._of, self._key, self._key_format, arguments, store)

@@ -16,9 +16,9 @@ from streamlog.client.cluster.registry import MEMORY
 from streamlog.errors import ConfigError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
-from streamlog.streams.rows.expressions import Column, Expression
+from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, format_of, uses_registry
-from streamlog.streams.rows.topology import Node, Source, StoreSpec, Topology, changelog_topic
+from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
 
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
-    from streamlog.streams.rows.faults import Faults
+    from streamlog.streams.rows.error_policy import Faults
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.running.engine import Engine
-    from streamlog.streams.running.profiling import Profile
-    from streamlog.streams.running.running import ThreadedRun
+    from streamlog.streams.running.main_loop import ThreadedRun
+    from streamlog.streams.running.profiler import Profile
     from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.steps.global_table import GlobalTable
+    from streamlog.streams.steps.joins.global_table import GlobalTable
     from streamlog.streams.tasks.disk import Disks
 
 
@@ -124,7 +124,7 @@ class Program:
     def add(self, node: Node) -> Node:
         """Add a step. Raise ConfigError if the application is running."""
         self.check_not_running(repr(node))
-        if isinstance(node, Source) and node.topic and node.format and node.format.id_headers:
+        if isinstance(node, SourceNode) and node.topic and node.format and node.format.id_headers:
             self.id_headers.setdefault(node.topic, set()).update(node.format.id_headers)
         return self.topology.add(node)
 
@@ -167,7 +167,7 @@ class Program:
         """Wrap the output of a node that emits table updates in a `Table`."""
         return Table(self, node, key_format, value_format, windows, results)
 
-    def grouped(self, of: Any, key: Column | None, key_format: Format) -> Grouped[Any, Any]:
+    def grouped(self, of: Any, key: ColumnFunction | None, key_format: Format) -> Grouped[Any, Any]:
         """Group a stream or table by `key`, or by the record key if that is None."""
         return Grouped(of, key, key_format)
 
@@ -226,7 +226,7 @@ class Program:
     def create_engine(self, cluster: Cluster) -> Engine:
         """Create an engine on the given cluster, and make it the application's engine."""
         from streamlog.streams.running.engine import Engine
-        from streamlog.streams.running.running import claim, give_back
+        from streamlog.streams.running.main_loop import claim, give_back
 
         claim(self, cluster)
         self.last_engine = None  # a new engine deletes the files of the previous one's stores
@@ -248,7 +248,7 @@ class Program:
         """Close the engine, if there is one. Its stores remain readable."""
         engine, self.engine = self.engine, None
         if engine is not None:
-            from streamlog.streams.running.running import give_back
+            from streamlog.streams.running.main_loop import give_back
 
             try:
                 engine.close()
@@ -257,7 +257,7 @@ class Program:
 
     def threaded_run(self, stop_at_end: bool) -> ThreadedRun:
         """Prepare a run for a thread that the caller provides. The caller must report any failure."""
-        from streamlog.streams.running.running import ThreadedRun
+        from streamlog.streams.running.main_loop import ThreadedRun
 
         return ThreadedRun(self, stop_at_end)
 

@@ -14,18 +14,18 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, Ty
 from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.expressions import Column, Selector, col, of_key_and_value
+from streamlog.streams.rows.batch import RowBatch, merged
+from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
-from streamlog.streams.rows.rows import Rows, merged
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
-from streamlog.streams.steps.computing import computed
-from streamlog.streams.steps.overlapping import Overlapping, check_concurrency
+from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
+from streamlog.streams.steps.evaluation import computed
 
 if TYPE_CHECKING:
     from streamlog.streams.grouped import Grouped
     from streamlog.streams.program import Program
-    from streamlog.streams.steps.global_table import GlobalTable
-    from streamlog.streams.steps.processing import Batch
+    from streamlog.streams.steps.joins.global_table import GlobalTable
+    from streamlog.streams.steps.processor import Batch
     from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
@@ -211,21 +211,21 @@ class Stream(SuggestsNames, Generic[K, V]):
         self,
         kind: str,
         given: object,
-        change: Callable[[Rows, list[Any]], Rows],
+        change: Callable[[RowBatch, list[Any]], RowBatch],
         value: object = None,
         concurrency: int = 1,
         with_key: bool = False,
     ) -> Stream[Any, Any]:
-        column = Column(
+        column = ColumnFunction(
             of_key_and_value(given, kind, self.key_format.decode_one) if with_key else given, kind
         )
         check_concurrency(concurrency, kind)
         overlapping = None
         if concurrency > 1 and not column.is_pure:
-            overlapping = Overlapping(column.given, concurrency, returns_iterable=kind == "flat_map")
+            overlapping = ConcurrentCalls(column.given, concurrency, returns_iterable=kind == "flat_map")
 
         def open(task: Task) -> Operate:
-            def operate(rows: Rows) -> Rows:
+            def operate(rows: RowBatch) -> RowBatch:
                 if with_key:
                     rows = rows.with_values(list(zip(rows.keys, rows.shown, strict=True)), rows.encoded)
                 if overlapping is None:
@@ -273,7 +273,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             A stream of the records that the function emits.
         """
-        from streamlog.streams.steps.processing import process
+        from streamlog.streams.steps.processor import process
 
         return process(self, function, store, value)
 
@@ -288,7 +288,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             A stream of the results, with the same keys.
         """
-        from streamlog.streams.steps.processing import batches
+        from streamlog.streams.steps.processor import batches
 
         return batches(self, function, value)
 
@@ -346,10 +346,10 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value=repr(branches)[:80],
                 allowed="a dict of topics and conditions",
             )
-        columns = [Column(condition, "split") for condition in branches.values()]
+        columns = [ColumnFunction(condition, "split") for condition in branches.values()]
 
         def open(task: Task) -> Operate:
-            def operate(rows: Rows) -> list[Rows]:
+            def operate(rows: RowBatch) -> list[RowBatch]:
                 found = []
                 for column in columns:
                     results, rows = computed(task, column, rows, node)
@@ -520,7 +520,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                 allowed="with a stream or a table",
             )
         if kind == "global table" and word != "outer_join":
-            from streamlog.streams.steps.global_table import join_global
+            from streamlog.streams.steps.joins.global_table import join_global
 
             return join_global(self, word, other, function, value, key)
         if key is not None:
@@ -533,7 +533,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             )
 
         if kind == "stream":
-            from streamlog.streams.steps.joining_streams import join_streams
+            from streamlog.streams.steps.joins.stream_join import join_streams
 
             return join_streams(self, word, other, function, value, *rest, where=where)
         if kind != "table" or word == "outer_join" or any(one is not None for one in rest):
@@ -544,15 +544,15 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value=repr(other)[:80],
                 allowed="a table, or a stream and a time limit",
             )
-        from streamlog.streams.steps.joining_tables import (
-            Pairwise,
+        from streamlog.streams.steps.joins.table_join import (
+            ValueJoiner,
             checked_condition,
             checked_joiner,
             join_table,
         )
 
         return join_table(
-            self, word, other, Pairwise(checked_joiner(function, word)), value, checked_condition(where)
+            self, word, other, ValueJoiner(checked_joiner(function, word)), value, checked_condition(where)
         )
 
     # -- deduplication and top-N -----------------------------------------------------------------------------
@@ -576,7 +576,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `within` is missing or invalid.
         """
-        from streamlog.streams.ranking import distinct_of
+        from streamlog.streams.top_n import distinct_of
 
         return distinct_of(self, by, within, store)
 
@@ -598,9 +598,9 @@ class Stream(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `n` is not a positive integer.
         """
-        from streamlog.streams.ranking import Top, top_of_stream
+        from streamlog.streams.top_n import TopArguments, top_of_stream
 
-        return top_of_stream(self, Top(n, by, smallest), store)
+        return top_of_stream(self, TopArguments(n, by, smallest), store)
 
     # -- outputs ---------------------------------------------------------------------------------------------
 
@@ -651,7 +651,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             The table.
         """
-        from streamlog.streams.steps.keeping import table_of
+        from streamlog.streams.steps.materialize import table_of
 
         return table_of(self, store, value)
 
@@ -665,7 +665,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             The repartitioned stream.
         """
-        from streamlog.streams.steps.moving import moved
+        from streamlog.streams.steps.repartition import moved
 
         return moved(self, partitions, name)
 
@@ -681,7 +681,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             The groups, to be windowed or aggregated.
         """
-        return self.program.grouped(self, Column(key, "group_by"), self.program.key_format(format))
+        return self.program.grouped(self, ColumnFunction(key, "group_by"), self.program.key_format(format))
 
     def group_by_key(self) -> Grouped[K, V]:
         """Group the records by their existing key. Records without a key are dropped.
@@ -696,7 +696,7 @@ def _nth(number: int) -> Callable[[Task], Operate]:
     return lambda task: lambda branches: branches[number]
 
 
-def _flattened(rows: Rows, results: list[Any]) -> Rows:
+def _flattened(rows: RowBatch, results: list[Any]) -> RowBatch:
     if not set(map(type, results)) <= {list, tuple}:
         results = list(map(list, results))
     counts = list(map(len, results))
@@ -704,7 +704,7 @@ def _flattened(rows: Rows, results: list[Any]) -> Rows:
     def repeated(column: Sequence[Any]) -> list[Any]:
         return list(chain.from_iterable(map(repeat, column, counts)))
 
-    return Rows(
+    return RowBatch(
         lambda: repeated(rows.keys),
         list(chain.from_iterable(results)),
         None,

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, over
 from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.expressions import Column, Selector, col, of_key_and_value
+from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.rows import Rows, has_none
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
-from streamlog.streams.steps.computing import all_computed
+from streamlog.streams.steps.evaluation import all_computed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -103,14 +103,14 @@ class Table(SuggestsNames, Generic[K, V]):
     def _changed(
         self, kind: str, given: object, change: Any, format: Format | None, with_key: bool
     ) -> Table[K, Any]:
-        column = Column(of_key_and_value(given, kind, self._plain_key) if with_key else given, kind)
+        column = ColumnFunction(of_key_and_value(given, kind, self._plain_key) if with_key else given, kind)
 
         def open(task: Task) -> Operate:
-            def side(rows: Rows, values: list[Any]) -> list[Any]:
+            def side(rows: RowBatch, values: list[Any]) -> list[Any]:
                 """Apply the function to the old or the new values. None stays None."""
                 indexes: Any = range(len(values))  # used as keys, to identify the rows that remain
                 given = list(zip(rows.keys, values, strict=True)) if with_key else values
-                some = Rows(indexes, given, None, rows.timestamps, rows.order)
+                some = RowBatch(indexes, given, None, rows.timestamps, rows.order)
                 if has_none(values):
                     some = some.where([value is not None for value in values])
                 (results,), good = all_computed(task, [column], some, node)
@@ -124,13 +124,13 @@ class Table(SuggestsNames, Generic[K, V]):
                     made[index] = result
                 return made
 
-            def operate(rows: Rows) -> Rows:
+            def operate(rows: RowBatch) -> RowBatch:
                 olds = side(rows, rows.olds or [None] * len(rows))
                 new_values = side(rows, rows.shown)
                 changed = [
                     old is not None or new is not None for old, new in zip(olds, new_values, strict=True)
                 ]
-                return Rows(
+                return RowBatch(
                     rows.keys, new_values, None, rows.timestamps, rows.order, olds, headers=rows.headers
                 ).where(changed)
 
@@ -162,9 +162,9 @@ class Table(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: `n` is not a positive integer, or the table has session or sliding windows.
         """
-        from streamlog.streams.ranking import Top, top_of_table
+        from streamlog.streams.top_n import TopArguments, top_of_table
 
-        return top_of_table(self, Top(n, by, smallest), store)
+        return top_of_table(self, TopArguments(n, by, smallest), store)
 
     def to(
         self,
@@ -242,7 +242,7 @@ class Table(SuggestsNames, Generic[K, V]):
                 )
         if when == "updates" or self.windows is None or self.results is None:
             return self
-        from streamlog.streams.steps.final import final
+        from streamlog.streams.steps.suppress import final
 
         node = final(self.program, self.node, self.windows, idle_ms)
         return self.program.table(node, self.key_format, self.value_format, self.windows)
@@ -292,8 +292,8 @@ class Table(SuggestsNames, Generic[K, V]):
     def _joined(
         self, word: str, other: Table[Any, Any], function: object, on: object, value: object
     ) -> Table[K, Any]:
-        from streamlog.streams.steps.joining_foreign import join_foreign
-        from streamlog.streams.steps.joining_tables import join_tables
+        from streamlog.streams.steps.joins.foreign_key_join import join_foreign
+        from streamlog.streams.steps.joins.table_join import join_tables
 
         if getattr(other, "kind", None) != "table":
             raise ConfigError(
@@ -322,4 +322,4 @@ class Table(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: The table has session or sliding windows.
         """
-        return self.program.grouped(self, Column(key, "group_by"), self.program.key_format(format))
+        return self.program.grouped(self, ColumnFunction(key, "group_by"), self.program.key_format(format))

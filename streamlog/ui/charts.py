@@ -39,7 +39,7 @@ class Mark(NamedTuple):
     color: str
 
 
-class Shape(NamedTuple):
+class SeriesPaths(NamedTuple):
     """A series as SVG paths. `end` is its last point."""
 
     color: str
@@ -66,7 +66,7 @@ class Chart(msgspec.Struct):
     right: float = 0
     top: float = 20
     bottom: float = 0
-    shapes: list[Shape] = []
+    shapes: list[SeriesPaths] = []
     bars: list[Bar] = []
     rules: list[tuple[float, str]] = []
     ticks: list[tuple[float, str]] = []
@@ -118,7 +118,7 @@ def value_ticks(low: float, high: float, unit: float = 1) -> list[float]:
     return [index * step for index in range(math.floor(low / step), math.ceil(high / step) + 1)]
 
 
-def shape(line: Line, x: Callable[[float], float], y: Callable[[float], float], base: float) -> Shape:
+def shape(line: Line, x: Callable[[float], float], y: Callable[[float], float], base: float) -> SeriesPaths:
     runs: list[list[tuple[float, float]]] = [[]]
     for at, value in line.points:
         if value is not None:
@@ -131,7 +131,7 @@ def shape(line: Line, x: Callable[[float], float], y: Callable[[float], float], 
     area = "".join(
         f"M{run[0][0]},{base} {path} {run[-1][0]},{base}z" for run, path in paths if line.is_filled
     )
-    return Shape(line.color, curve, area, end)
+    return SeriesPaths(line.color, curve, area, end)
 
 
 def sparkline(points: Points, color: str, width: int = 84, height: int = 20) -> Chart:

@@ -12,7 +12,7 @@ from streamlog import columns as joining
 from streamlog._native import speedups
 from streamlog.format import batch, batch_sealed
 from streamlog.format.compression import Codec
-from streamlog.streams.rows import rows
+from streamlog.streams.rows import batch as rows
 from streamlog.streams.tasks import store
 from tests._native.test_speedups import ITEMS, TIMES, columns, outcome
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from streamlog._native import speedups
-from streamlog.streams.rows import rows
+from streamlog.streams.rows import batch as rows
 from streamlog.streams.tasks import intake
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")

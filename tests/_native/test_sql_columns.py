@@ -13,7 +13,8 @@ import pytest
 
 import streamlog
 from streamlog._native import speedups
-from streamlog.sql.columns import value_formats, vectors
+from streamlog.sql.columns import vectors
+from streamlog.sql.formats import value_formats
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 

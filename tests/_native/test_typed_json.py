@@ -10,9 +10,9 @@ import pytest
 
 from streamlog._native import speedups
 from streamlog.columns import Columns
-from streamlog.sql.columns import typed_json
-from streamlog.sql.columns.event_time import _milliseconds, milliseconds
-from streamlog.sql.columns.value_formats import JsonValues
+from streamlog.sql.formats import typed_json
+from streamlog.sql.formats.event_time import _milliseconds, milliseconds
+from streamlog.sql.formats.value_formats import JsonValues
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DOUBLE, INTEGER, STRING, TIMESTAMP, SqlType
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")

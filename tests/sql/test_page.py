@@ -10,9 +10,9 @@ import pytest
 import streamlog
 from streamlog.errors import SqlError
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
+from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
 from streamlog.sql.functions.types import STRING, cast
-from streamlog.sql.persistent.options import OPTIONS
+from streamlog.sql.persistent.catalogue.options import OPTIONS
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGE = (DOCS / "sql-functions.md").read_text()

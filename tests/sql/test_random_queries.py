@@ -17,7 +17,7 @@ import pytest
 
 import streamlog
 from streamlog.sql.columns import scan
-from streamlog.sql.pull import grouping, hash_join
+from streamlog.sql.pull import group_by, hash_join
 from tests.sql.random_sql import COLUMNS, FIRST_MS, KEYS, STREAMS, TABLES, Generator, random_row
 
 QUERIES = 30
@@ -140,7 +140,7 @@ def test_pull_and_persistent_queries_agree_with_duckdb(seed, monkeypatch):
     if seed % 2:  # Small blocks make these few records take the paths of large topics.
         monkeypatch.setattr(scan, "BLOCK_RECORDS", 7)
         monkeypatch.setattr(scan, "_SEEK_GAP", 1)
-        monkeypatch.setattr(grouping, "_BUFFERED_BLOCKS", 2)
+        monkeypatch.setattr(group_by, "_BUFFERED_BLOCKS", 2)
         monkeypatch.setattr(hash_join, "SMALL_ROWS", 3)
         monkeypatch.setattr(hash_join, "PAIRS_MAX", 10)
     rng = random.Random(seed)

@@ -26,7 +26,7 @@ from streamlog.streams import (
     tumbling,
 )
 from streamlog.streams.steps import aggregates
-from streamlog.streams.steps.aggregates import packing
+from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.tasks import checkpoint
 from streamlog.streams.tasks.large_values import PREFIX
 from streamlog.testing import TopologyDriver
@@ -272,20 +272,20 @@ def test_state_may_exceed_the_record_size_limit(store, checkpoints, monkeypatch)
 
 
 def test_large_partials_are_repartitioned_in_pieces(cluster, monkeypatch):
-    monkeypatch.setattr(packing, "PARTIAL_BYTES_MAX", 1_000)
+    monkeypatch.setattr(partial_codec, "PARTIAL_BYTES_MAX", 1_000)
     names = [f"visitor-{number % 700:020}" for number in range(1_000)]
     cluster.create_topic("visits", partitions=2)
     with cluster.producer(value_serializer="json") as producer:
         producer.send_many("visits", [(None, {"day": "monday", "name": name}) for name in names])
     cluster.sql("CREATE STREAM visits (day STRING, name STRING)")
-    sizes, pieces = [], packing.Packing.pieces
+    sizes, pieces = [], partial_codec.PartialCodec.pieces
 
     def measured(self, partial):
         found = pieces(self, partial)
         sizes.extend(len(msgspec.msgpack.encode(piece)) for piece in found)
         return found
 
-    monkeypatch.setattr(packing.Packing, "pieces", measured)
+    monkeypatch.setattr(partial_codec.PartialCodec, "pieces", measured)
     cluster.sql(
         "CREATE TABLE names AS SELECT day, HISTOGRAM(name) AS h, COUNT(*) AS n FROM visits GROUP BY day"
     )

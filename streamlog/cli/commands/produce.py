@@ -28,7 +28,7 @@ from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import config_of, reject_internal, topic_to_write, writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
 from streamlog.cli.records.formats import PRODUCE_FORMATS
-from streamlog.cli.records.input_lines import STDIN, Source
+from streamlog.cli.records.input_lines import STDIN, LineSource
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.records.schema_input import add_schema_arguments, encoder
 from streamlog.cli.terminal import Terminal
@@ -131,7 +131,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     maker, options = _record_maker(arguments), _csv_options(arguments)
     is_raw = arguments.raw or arguments.key_file or arguments.whole_file
     report = _Report(terminal)
-    sources = [Source(name, is_raw=is_raw, report=report) for name in arguments.files or [STDIN]]
+    sources = [LineSource(name, is_raw=is_raw, report=report) for name in arguments.files or [STDIN]]
     sizes = [source.size_bytes() for source in sources]
     total = sum(size for size in sizes if size) if all(sizes) else None
     if any(source.is_stdin for source in sources) and sys.stdin.isatty():

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import RECORD_BYTES_MAX, config_of, is_url
-from streamlog.cli.records.input_lines import LineTooLong, Source, split_lines
+from streamlog.cli.records.input_lines import LineSource, LineTooLong, split_lines
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.terminal import Terminal, duration, size, when
 from streamlog.client.cluster.topic import Topic
@@ -79,7 +79,7 @@ class Production:
         self.records = 0
         self.bytes = 0
 
-    def run(self, sources: list[Source], advance: Callable[[int], object]) -> None:
+    def run(self, sources: list[LineSource], advance: Callable[[int], object]) -> None:
         """Produce the sources in order. On failure, raise a CommandError that names the line."""
         sizes = (
             dict.fromkeys(("max_request_size", "batch_size", "buffer_memory"), KAFKA_BYTES_MAX)
@@ -97,7 +97,7 @@ class Production:
 
     # -- reading ---------------------------------------------------------------------------------------------
 
-    def _read(self, source: Source, advance: Callable[[int], object]) -> Iterator[Entries]:
+    def _read(self, source: LineSource, advance: Callable[[int], object]) -> Iterator[Entries]:
         chunks = source.chunks(self._interrupts, advance)
         try:
             if self._arguments.whole_file:
@@ -107,7 +107,7 @@ class Production:
         except CommandError as error:
             raise CommandError(f"{error}. {self._describe_written()}") from error
 
-    def _whole_file(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
+    def _whole_file(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
         content = bytearray()
         for chunk in chunks:
             content += chunk
@@ -117,7 +117,7 @@ class Production:
             self.bytes += len(content)
             yield Entries([None], [bytes(content)], is_unterminated=True)
 
-    def _rows(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
+    def _rows(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
         from streamlog.cli.records.csv_input import csv_entries
 
         runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
@@ -126,7 +126,7 @@ class Production:
             self.bytes += sum(map(len, entries.contents))
             yield entries
 
-    def _lines(self, source: Source, chunks: Iterator[bytes]) -> Iterator[Entries]:
+    def _lines(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
         documents = Documents() if self._maker.is_json else None
         number = 1
 
@@ -151,7 +151,7 @@ class Production:
         if documents is not None and self._interrupts.requested is None:
             yield documents.end()
 
-    def _too_long(self, source: Source, line: int | None) -> CommandError:
+    def _too_long(self, source: LineSource, line: int | None) -> CommandError:
         return CommandError(
             f"{_describe_location(source, line)}: the record is more than {self._line_bytes_max:,} bytes, which "
             f"exceeds the max.message.bytes of topic {self._topic!r}; split it, or raise that limit"
@@ -172,7 +172,7 @@ class Production:
 
     # -- writing ---------------------------------------------------------------------------------------------
 
-    def _write(self, producer: Any, source: Source, group: Entries) -> None:
+    def _write(self, producer: Any, source: LineSource, group: Entries) -> None:
         """Send a group and wait until it is stored. On failure, raise a CommandError that names the line."""
         records, bad_line = self._make_records(group)
         self._warn_of_retention(source, group, records)
@@ -230,7 +230,7 @@ class Production:
 
     # -- reporting -------------------------------------------------------------------------------------------
 
-    def _report_line_endings(self, source: Source, line: bytes, is_only: bool) -> None:
+    def _report_line_endings(self, source: LineSource, line: bytes, is_only: bool) -> None:
         """Warn about line endings that will remain in the records or are not treated as line breaks."""
         if self._arguments.raw or self._arguments.key_file:
             return
@@ -238,7 +238,7 @@ class Production:
         if message is not None and (is_only or not self._maker.is_json):
             self._terminal.note(f"streamlog: {source.title} {message}")
 
-    def _warn_of_retention(self, source: Source, group: Entries, records: list[Any]) -> None:
+    def _warn_of_retention(self, source: LineSource, group: Entries, records: list[Any]) -> None:
         """Warn about the first record that is older than the topic's retention time, before writing it."""
         if self._retention_ms is None or not self._maker.is_json:
             return  # only JSON input has timestamps
@@ -330,7 +330,7 @@ def _outcome(producer: Any, sent: Sequence[Any]) -> tuple[int, BaseException | N
     return len(sent), None, 0
 
 
-def _describe_location(source: Source, location: object) -> str:
+def _describe_location(source: LineSource, location: object) -> str:
     return source.title if location is None else f"line {location} of {source.title}"
 
 

@@ -78,7 +78,7 @@ def _save_history(readline: Any, history: str) -> None:
 def completions(word: str, names: list[str]) -> list[str | None]:
     """Return the completions of `word`, followed by None as readline expects."""
     from streamlog.sql.functions.aggregates import AGGREGATES
-    from streamlog.sql.functions.functions import FUNCTIONS
+    from streamlog.sql.functions.registry import FUNCTIONS
     from streamlog.sql.parsing.expression_parser import RESERVED
     from streamlog.sql.parsing.parser import STATEMENTS
 

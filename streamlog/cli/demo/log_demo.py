@@ -36,7 +36,7 @@ from streamlog.cli.demo.child_process import (
     delivery_of,
     read_journal,
 )
-from streamlog.cli.demo.log_lines import Line, Source, generate_log, read_input
+from streamlog.cli.demo.log_lines import Line, LogFile, generate_log, read_input
 from streamlog.cli.failures import DAMAGED, OK, CommandError
 from streamlog.cli.opening import require_new
 from streamlog.cli.terminal import Terminal, size
@@ -202,7 +202,7 @@ def read_log(directory: str) -> tuple[list[Delivery], int]:
 
 def verify(
     lines: Sequence[Line],
-    sources: Iterable[Source],
+    sources: Iterable[LogFile],
     stored: Iterable[Delivery],
     runs: Iterable[Sequence[Delivery]],
     lag: int,

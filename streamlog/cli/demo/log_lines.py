@@ -52,7 +52,7 @@ class Line(NamedTuple):
     value: bytes
 
 
-class Source(NamedTuple):
+class LogFile(NamedTuple):
     """An input file: its name, line count, whether it ends with a newline, and its checksum."""
 
     name: str
@@ -76,12 +76,12 @@ def generate_log(count: int, seed: int) -> bytes:
     return "".join(line + "\n" for line in lines[:count]).encode()
 
 
-def read_input(paths: list[str], key_regex: str | None) -> tuple[list[Line], list[Source]]:
+def read_input(paths: list[str], key_regex: str | None) -> tuple[list[Line], list[LogFile]]:
     """Read the lines of the files in order.
 
     A line without a component name, such as part of a stack trace, gets the key of the previous line.
     """
-    lines, sources = list[Line](), list[Source]()
+    lines, sources = list[Line](), list[LogFile]()
     patterns = KEY_PATTERNS if key_regex is None else (KeyPattern(key_regex),)
     for path in paths:
         try:
@@ -94,7 +94,7 @@ def read_input(paths: list[str], key_regex: str | None) -> tuple[list[Line], lis
         if ends_with_newline:
             values.pop()
         sources.append(
-            Source(path, len(values), ends_with_newline and bool(values), sha256(data).hexdigest())
+            LogFile(path, len(values), ends_with_newline and bool(values), sha256(data).hexdigest())
         )
         pattern, key = _best_pattern(patterns, values[:200]), path.rsplit("/", 1)[-1].encode()
         for value in values:

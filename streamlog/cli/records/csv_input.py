@@ -7,7 +7,7 @@ from itertools import groupby
 
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
-from streamlog.cli.records.input_lines import Source
+from streamlog.cli.records.input_lines import LineSource
 from streamlog.errors import UnsupportedOperationError
 from streamlog.files.column_types import HEADER
 from streamlog.files.csv_options import CsvOptions
@@ -18,7 +18,7 @@ from streamlog.record import Headers
 
 
 def csv_entries(
-    source: Source,
+    source: LineSource,
     chunks: Iterator[bytes],
     options: CsvOptions,
     interrupts: Interrupts,

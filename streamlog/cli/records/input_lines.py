@@ -26,7 +26,7 @@ STDIN: Final = "-"
 _CHUNK_BYTES: Final = 1 << 18
 
 
-class Source:
+class LineSource:
     """One input: a file, or stdin."""
 
     def __init__(self, name: str, *, is_raw: bool = False, report: Report | None = None) -> None:

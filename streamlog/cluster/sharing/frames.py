@@ -64,7 +64,7 @@ class Terms(msgspec.Struct, frozen=True):
     """Whether the process takes the owner's values for whatever it did not specify."""
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class ProduceEntry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One batch of a `Produce`."""
 
     topic: str
@@ -88,7 +88,7 @@ class Produce(Frame, frozen=True):
     number: int
     acks: Annotated[int, msgspec.Meta(ge=-1, le=1)]
     timeout_ms: int
-    entries: Annotated[list[Entry], msgspec.Meta(min_length=1)]
+    entries: Annotated[list[ProduceEntry], msgspec.Meta(min_length=1)]
     end: Coordinate | None = None
     """An EndTxn that commits together with the entries of its transaction, and fails if one of them does."""
 

@@ -218,7 +218,7 @@ class Link:
                 number,
                 request.acks,
                 request.timeout_ms,
-                [frames.Entry(one[0], one[1], one[2].encode(), one[3], one[4]) for one in entries],
+                [frames.ProduceEntry(one[0], one[1], one[2].encode(), one[3], one[4]) for one in entries],
                 None if end is None else frames.coordinate(*end),
             )
         elif type(request) is frames.Call:

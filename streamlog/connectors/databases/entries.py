@@ -25,7 +25,7 @@ _TABLE_FIELD: Final = TABLE.encode()
 Fields = dict[str, Any]
 
 
-class Entry(msgspec.Struct, gc=False):
+class RowEntry(msgspec.Struct, gc=False):
     """The row change that a record describes."""
 
     record: Record
@@ -83,8 +83,8 @@ def table_of(record: Record) -> str | None:
     return None if record.key is None or _TABLE_FIELD not in record.key else entry_of(record).table
 
 
-def entry_of(record: Record) -> Entry:
-    """Parse a record into an `Entry`."""
+def entry_of(record: Record) -> RowEntry:
+    """Parse a record into an `RowEntry`."""
     key: Fields | str | None = key_of(record)
     table = None
     if key and "{" in key and (fields := _object(record.key or b"", DECODER)) is not None:
@@ -92,11 +92,11 @@ def entry_of(record: Record) -> Entry:
             table = fields.pop(TABLE)
         key = fields
     if record.value is None and (record.key is not None or _TRUNCATION in record.headers):
-        return Entry(record, None, key, table)
+        return RowEntry(record, None, key, table)
     fields = fields_of(record, DECODER)
     if record.headers and (types := types_of(record.headers)):
-        return Entry(record, types.convert(dict(fields)), key, table, fields)
-    return Entry(record, fields, key, table)
+        return RowEntry(record, types.convert(dict(fields)), key, table, fields)
+    return RowEntry(record, fields, key, table)
 
 
 def _decoded(content: bytes | None) -> str | None:

@@ -88,7 +88,7 @@ class Incomplete(msgspec.Struct):
     missing: tuple[str, ...]
 
 
-class Rows:
+class TextRowDecoder:
     """A decoder for rows in PostgreSQL's text format."""
 
     def __init__(self, transformer: Any) -> None:
@@ -136,7 +136,7 @@ def headers_of(relation: Relation, operation: bytes, transaction: int | None, ti
 class Changes:
     """A pgoutput decoder that buffers records until `drain` is called."""
 
-    def __init__(self, rows: Rows, describe: Describe) -> None:
+    def __init__(self, rows: TextRowDecoder, describe: Describe) -> None:
         """Create a decoder.
 
         Args:

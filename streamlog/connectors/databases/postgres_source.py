@@ -23,7 +23,7 @@ from typing import Any, Final
 
 from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.postgres_changes import Changes, Rows
+from streamlog.connectors.databases.postgres_changes import Changes, TextRowDecoder
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
 from streamlog.connectors.databases.postgres_rows import complete
@@ -359,7 +359,7 @@ class PostgresSource:
     ) -> Iterator[Batch]:
         from psycopg.adapt import Transformer
 
-        changes = Changes(Rows(Transformer(connection)), catalog.logged_relation)
+        changes = Changes(TextRowDecoder(Transformer(connection)), catalog.logged_relation)
         changes.committed_to = parse_lsn(position["lsn"])
         changes.partly_stored = tuple(position.get("within", (0, 0)))
         changes.start_lsns = {

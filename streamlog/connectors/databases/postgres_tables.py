@@ -68,7 +68,7 @@ WHERE contype = 'f' AND conrelid <> confrelid AND conrelid = ANY (%(oids)s::oid[
 OPERATIONS: Final = ("insert", "update", "delete", "truncate")
 
 
-class Part(msgspec.Struct, frozen=True):
+class LeafTable(msgspec.Struct, frozen=True):
     """A table or one of its leaf partitions."""
 
     oid: int
@@ -100,8 +100,8 @@ class Table(msgspec.Struct, frozen=True):
 
     relation: Relation
     """The table's definition, limited to the published columns."""
-    root: Part
-    parts: list[Part]
+    root: LeafTable
+    parts: list[LeafTable]
     """The tables that store the rows: the table itself, or its leaf partitions."""
     is_partitioned: bool
     membership: Membership | None
@@ -109,7 +109,7 @@ class Table(msgspec.Struct, frozen=True):
     """The key columns that are not published. If there are any, records have no key."""
     unpublished_generated: list[str]
     """The generated columns that the log omits."""
-    lacks_identity: list[Part]
+    lacks_identity: list[LeafTable]
     """The parts on which PostgreSQL rejects UPDATE and DELETE if a publication includes those operations."""
 
     @property
@@ -265,7 +265,7 @@ class Catalog:
         keys = () if unpublished_key else tuple(index for index, column in enumerate(types) if column in key)
         relation = Relation(oid, schema, name, tuple(types), tuple(types.values()), keys, is_deferrable)
 
-        found = [Part(*row) for row in self._connection.execute(_PARTS, {"oid": oid})]
+        found = [LeafTable(*row) for row in self._connection.execute(_PARTS, {"oid": oid})]
         root = next(part for part in found if part.oid == oid)
         parts = [part for part in found if part is not root] if is_partitioned else [root]
         # PostgreSQL 15 and later check only the partitions, which inherit the table's key.
@@ -282,7 +282,7 @@ class Catalog:
             lacking,
         )
 
-    def _has_identity(self, part: Part, unpublished_generated: list[str]) -> bool:
+    def _has_identity(self, part: LeafTable, unpublished_generated: list[str]) -> bool:
         """Return whether PostgreSQL accepts a part's replica identity for published updates and deletes."""
         forbidden = set(unpublished_generated if self._version >= GENERATED_SINCE else ())
         if part.identity == _FULL:

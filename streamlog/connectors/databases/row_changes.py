@@ -9,7 +9,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from streamlog.connectors.databases.entries import Entry, Fields, is_captured
+from streamlog.connectors.databases.entries import Fields, RowEntry, is_captured
 from streamlog.connectors.databases.tables import Target
 from streamlog.record import Record
 
@@ -37,7 +37,7 @@ class Change(msgspec.Struct, gc=False):
     new_key: Fields | None = None
 
 
-def change_of(target: Target, entry: Entry) -> Change:
+def change_of(target: Target, entry: RowEntry) -> Change:
     """Return the change that an entry makes. Raise `ValueError` if the entry does not fit the table."""
     if entry.fields is not None:
         row = target.row_of(entry)

@@ -36,7 +36,7 @@ class Field(NamedTuple):
     """The converter, if the database would silently change some values of this kind."""
 
 
-class Shape:
+class ExactRowDecoder:
     """A decoder for records that exactly match the columns of one table."""
 
     def __init__(self, fields: list[Field], origin: tuple[str, ...], keys: list[str]) -> None:
@@ -116,8 +116,8 @@ def _decoder(fields: list[Field]) -> Any:
     return msgspec.json.Decoder(row).decode
 
 
-def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> Shape | None:
-    """Return the `Shape` for a PostgreSQL table, or `None` if a column does not map to a single JSON type.
+def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> ExactRowDecoder | None:
+    """Return the `ExactRowDecoder` for a PostgreSQL table, or `None` if a column does not map to a single JSON type.
 
     Args:
         sa: The `sqlalchemy` module.
@@ -149,4 +149,4 @@ def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> Shape 
         check = _json_or_null if kind is msgspec.Raw else convert if is_checked else None
         is_optional = column.nullable and column.server_default is None
         fields.append(Field(name, kind, column.nullable, is_optional, check))
-    return Shape(fields, origin, keys) if fields else None
+    return ExactRowDecoder(fields, origin, keys) if fields else None

@@ -31,7 +31,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
-from streamlog.connectors.databases.entries import Entry, entry_of, is_captured, table_of
+from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, change_of, net_changes
 from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
@@ -148,7 +148,7 @@ class SqlSink:
 
     def _changes(self, records: list[Record]) -> list[Change]:
         """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits."""
-        by_table: dict[str, list[Entry]] = {}
+        by_table: dict[str, list[RowEntry]] = {}
         for entry in map(entry_of, records):
             by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
         changes: list[Change] = []
@@ -166,7 +166,7 @@ class SqlSink:
             changes.sort(key=lambda change: order[id(change.record)])
         return changes
 
-    def _table_changes(self, name: str, entries: list[Entry], refused: list[Refusal]) -> list[Change]:
+    def _table_changes(self, name: str, entries: list[RowEntry], refused: list[Refusal]) -> list[Change]:
         target = self._targets.get(name)
         if target is not None and target.has_columns_for(entries):
             with suppress(ValueError):

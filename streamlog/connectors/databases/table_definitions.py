@@ -22,7 +22,7 @@ from streamlog.connectors.databases.column_values import (
     is_parsed_type,
 )
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, Entry, hides_key
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target
 from streamlog.errors import ConnectorError
@@ -52,7 +52,7 @@ class TableDefinitions:
         self._key = key
         self._auto_evolve = auto_evolve
 
-    def target_for(self, connection: Any, name: TableName, entries: list[Entry]) -> Target | None:
+    def target_for(self, connection: Any, name: TableName, entries: list[RowEntry]) -> Target | None:
         """Return a table that has a column for every field of `entries`, creating it if necessary.
 
         Returns:
@@ -86,7 +86,7 @@ class TableDefinitions:
         self._execute(connection, statements)
         return Target(self._database, connection, name)
 
-    def widened(self, connection: Any, target: Target, entries: list[Entry]) -> Target:
+    def widened(self, connection: Any, target: Target, entries: list[RowEntry]) -> Target:
         """Widen columns, where that is allowed, so that they hold the values of `entries`."""
         types = {}
         for name, values in self._misfits(target, entries).items():
@@ -104,7 +104,7 @@ class TableDefinitions:
         self._execute(connection, [self._widening(target, name, kind) for name, kind in types.items()])
         return Target(self._database, connection, table)
 
-    def advice(self, target: Target, entry: Entry) -> str:
+    def advice(self, target: Target, entry: RowEntry) -> str:
         """Return a sentence that explains how to make a rejected entry fit, or an empty string."""
         for name, values in self._misfits(target, [entry]).items():
             kind = self._wider_type(target, name, values, to_text=False)
@@ -126,7 +126,9 @@ class TableDefinitions:
 
     # -- new tables and columns ------------------------------------------------------------------------------
 
-    def _create(self, connection: Any, name: TableName, types: dict[str, Any], entries: list[Entry]) -> None:
+    def _create(
+        self, connection: Any, name: TableName, types: dict[str, Any], entries: list[RowEntry]
+    ) -> None:
         sa, keys = self._sa, self._primary_key(entries)
         self._check_names([*keys, *types])
         parts = [
@@ -146,7 +148,7 @@ class TableDefinitions:
         options = {"schema": name.schema, "comment": INFERRED, **self.table_options()}
         sa.Table(name.name, sa.MetaData(), *parts, **options).create(connection)
 
-    def _primary_key(self, entries: list[Entry]) -> list[str]:
+    def _primary_key(self, entries: list[RowEntry]) -> list[str]:
         if self._key is not None:
             return [self._key]
         first = next((entry.key for entry in entries if entry.key), None)
@@ -166,7 +168,7 @@ class TableDefinitions:
                     f"field {name!r:.100} is empty or too long for a column name; rename it with transform="
                 )
 
-    def _inferred_types(self, entries: Iterable[Entry]) -> dict[str, Any]:
+    def _inferred_types(self, entries: Iterable[RowEntry]) -> dict[str, Any]:
         """Infer column types. A field that is always null gets no column, unless a CSV header gives its type."""
         classes: dict[str, set[type]] = {}
         for entry in entries:
@@ -209,7 +211,7 @@ class TableDefinitions:
 
     # -- wider types -----------------------------------------------------------------------------------------
 
-    def _misfits(self, target: Target, entries: list[Entry]) -> dict[str, list[Any]]:
+    def _misfits(self, target: Target, entries: list[RowEntry]) -> dict[str, list[Any]]:
         """Return the values that do not fit, by column."""
         found: dict[str, list[Any]] = {}
         for entry in entries:

@@ -13,7 +13,7 @@ from streamlog.connectors.databases.column_values import (
     json_text,
 )
 from streamlog.connectors.databases.databases import Database
-from streamlog.connectors.databases.entries import ORIGIN, Entry, Fields
+from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
 from streamlog.connectors.databases.row_shapes import shape_of
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.errors import ConnectorError
@@ -97,7 +97,7 @@ class Target:
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
 
-    def has_columns_for(self, entries: Iterable[Entry]) -> bool:
+    def has_columns_for(self, entries: Iterable[RowEntry]) -> bool:
         """Return whether the table has a column for every non-null field."""
         known = self.types.keys()
         return not any(
@@ -136,7 +136,7 @@ class Target:
                 ) from None
         return row
 
-    def row_of(self, entry: Entry) -> Fields:
+    def row_of(self, entry: RowEntry) -> Fields:
         """Return an entry's row, including its key. Raise `ValueError` if the entry does not fit."""
         row = self.converted(entry.fields or {}, entry.cells)
         key = entry.key

@@ -18,7 +18,7 @@ import msgspec
 from streamlog.errors import DeserializationError
 from streamlog.files.column_types import HEADER, IEEE_DOUBLE
 from streamlog.schemas.registry import json_of, registry_of, with_data
-from streamlog.schemas.shapes import Shape, to_json
+from streamlog.schemas.shapes import TypeShape, to_json
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -67,7 +67,7 @@ def decoded_records(
     return [converted[row] for row in valid], [records[row] for row in valid]
 
 
-def _cells(value: dict[str, Any], shape: Shape, decimals: list[str]) -> bytes:
+def _cells(value: dict[str, Any], shape: TypeShape, decimals: list[str]) -> bytes:
     """Return a row as JSON. Its decimals are strings, which the header turns back into decimals."""
     for name in decimals:
         if isinstance(value.get(name), (Decimal, int)):

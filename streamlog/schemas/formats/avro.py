@@ -32,7 +32,7 @@ from streamlog.schemas.formats.avro_names import (
 from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar_shape
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
-from streamlog.schemas.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, Shape, either
+from streamlog.schemas.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, TypeShape, either
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
 _OWN_NAME: Final = f"marker_{_MARKER.hex()}"
@@ -209,16 +209,16 @@ class AvroSchema(Parsed, Codec):
     # -- shape -------------------------------------------------------------------------------------------
 
     @cached_property
-    def shape(self) -> Shape:
+    def shape(self) -> TypeShape:
         return self._shape(self.root, (), [FIELDS_MAX])
 
-    def _shape(self, node: Any, enclosing: tuple[str, ...], budget: list[int]) -> Shape:
+    def _shape(self, node: Any, enclosing: tuple[str, ...], budget: list[int]) -> TypeShape:
         if isinstance(node, list):
             return either(self._shape(branch, enclosing, budget) for branch in node if branch != "null")
         definition = definition_of(node, self.named)
         kind = definition["type"]
         if kind in ("array", "map"):
-            return Shape(
+            return TypeShape(
                 kind, self._shape(definition["items" if kind == "array" else "values"], enclosing, budget)
             )
         if kind != "record":
@@ -236,7 +236,7 @@ class AvroSchema(Parsed, Codec):
             )
             for field in definition["fields"]
         ]
-        return Shape("record", fields=tuple(fields))
+        return TypeShape("record", fields=tuple(fields))
 
     def _default(self, field: dict[str, Any]) -> Any:
         """Return a field's default as it would be decoded, or None if it has no valid one."""

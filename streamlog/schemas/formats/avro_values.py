@@ -18,7 +18,7 @@ from uuid import UUID
 from streamlog.errors.wording import closest
 from streamlog.schemas.formats.avro_names import Named, branch_name, definition_of
 from streamlog.schemas.instances import fields_of_instance
-from streamlog.schemas.shapes import EPOCH, NON_FINITE, Convert, Misfit, Shape, from_json, unexpected
+from streamlog.schemas.shapes import EPOCH, NON_FINITE, Convert, Misfit, TypeShape, from_json, unexpected
 
 _FLOAT_MAX: Final = 3.4028235e38
 _MICROSECOND: Final = timedelta(microseconds=1)
@@ -194,13 +194,13 @@ _LOGICAL_KINDS: Final = {
 }
 
 
-def scalar_shape(definition: dict[str, Any]) -> Shape:
+def scalar_shape(definition: dict[str, Any]) -> TypeShape:
     """Return the shape of a type other than a record, array, map or union."""
     if is_decimal(definition):
-        return Shape("decimal", precision=definition["precision"], scale=definition.get("scale", 0))
+        return TypeShape("decimal", precision=definition["precision"], scale=definition.get("scale", 0))
     kind, logical = definition["type"], str(definition.get("logicalType"))
     per_second = _UNITS.get(logical.rpartition("-")[2]) if (kind, logical) in _LOGICAL else None
-    return Shape(_LOGICAL_KINDS.get((kind, logical)) or _KINDS.get(kind, kind), per_second=per_second)
+    return TypeShape(_LOGICAL_KINDS.get((kind, logical)) or _KINDS.get(kind, kind), per_second=per_second)
 
 
 def _with_logical_type(definition: dict[str, Any], check: Convert) -> Convert:

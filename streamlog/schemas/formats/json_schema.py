@@ -26,7 +26,7 @@ from streamlog.schemas.shapes import (
     Convert,
     Field,
     Misfit,
-    Shape,
+    TypeShape,
     decode_exactly,
     either,
     from_json,
@@ -159,7 +159,7 @@ class JsonSchema(Parsed, Codec):
     # -- shape -------------------------------------------------------------------------------------------
 
     @cached_property
-    def shape(self) -> Shape:
+    def shape(self) -> TypeShape:
         return self._shape(self.root, (), [FIELDS_MAX])
 
     def _alternatives(self, node: Any, depth: int = 0) -> list[dict[str, Any]]:
@@ -179,12 +179,14 @@ class JsonSchema(Parsed, Codec):
             self._expanded.setdefault(id(node), found or [{}])
         return self._expanded[id(node)]
 
-    def _shape(self, node: Any, enclosing: tuple[int, ...], budget: list[int]) -> Shape:
+    def _shape(self, node: Any, enclosing: tuple[int, ...], budget: list[int]) -> TypeShape:
         alternatives = [one for one in self._alternatives(node) if one.get("type") != "null"]
         shapes = [self._shape_of_type(one, enclosing, budget) for one in alternatives]
-        return Shape("double") if {one.kind for one in shapes} == {"long", "double"} else either(shapes)
+        return TypeShape("double") if {one.kind for one in shapes} == {"long", "double"} else either(shapes)
 
-    def _shape_of_type(self, node: dict[str, Any], enclosing: tuple[int, ...], budget: list[int]) -> Shape:
+    def _shape_of_type(
+        self, node: dict[str, Any], enclosing: tuple[int, ...], budget: list[int]
+    ) -> TypeShape:
         name = node.get("type") or ("object" if "properties" in node else None)
         if name not in ("object", "array"):
             return _scalar(node, name)
@@ -195,13 +197,13 @@ class JsonSchema(Parsed, Codec):
         enclosing = (*enclosing, id(child)) if isinstance(child, dict) else enclosing
         budget[0] -= len(properties or "1")
         if not properties:
-            return Shape("map" if name == "object" else "array", self._shape(child, enclosing, budget))
+            return TypeShape("map" if name == "object" else "array", self._shape(child, enclosing, budget))
         fields = [
             self._field(key, one, self._shape(one, enclosing, budget)) for key, one in properties.items()
         ]
-        return Shape("record", fields=tuple(fields))
+        return TypeShape("record", fields=tuple(fields))
 
-    def _field(self, name: str, node: Any, shape: Shape) -> Field:
+    def _field(self, name: str, node: Any, shape: TypeShape) -> Field:
         default, convert = node.get("default") if isinstance(node, dict) else None, from_json(shape)
         if default is not None and convert is not None:
             try:
@@ -239,7 +241,7 @@ def _has_type(node: Any) -> bool:
     return isinstance(node, dict) and not node.keys().isdisjoint(("type", "$ref", "allOf", "anyOf", "oneOf"))
 
 
-def _scalar(node: dict[str, Any], name: Any) -> Shape:
+def _scalar(node: dict[str, Any], name: Any) -> TypeShape:
     title = node.get("title")
     if title == f"{CONNECT}Decimal":
         parameters = node.get("connect.parameters")
@@ -249,15 +251,15 @@ def _scalar(node: dict[str, Any], name: Any) -> Shape:
             else [""]
         )
         if all(map(str.isdecimal, digits)):
-            return Shape("decimal", precision=int(digits[0]), scale=int(digits[1]))
-        return Shape("decimal")
+            return TypeShape("decimal", precision=int(digits[0]), scale=int(digits[1]))
+        return TypeShape("decimal")
     if name == "integer" and (
         title in _CONNECT_KINDS or node.get("connect.type") in ("int8", "int16", "int32")
     ):
-        return Shape(_CONNECT_KINDS.get(str(title), "int"))
+        return TypeShape(_CONNECT_KINDS.get(str(title), "int"))
     if name == "string" and (node.get("contentEncoding") == "base64" or node.get("connect.type") == "bytes"):
-        return Shape("bytes")
-    return Shape(
+        return TypeShape("bytes")
+    return TypeShape(
         (name == "string" and _FORMAT_KINDS.get(node.get("format", ""))) or _SIMPLE_KINDS.get(name, "any")
     )
 

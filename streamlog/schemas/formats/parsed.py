@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from streamlog.errors.schemas import InvalidSchemaError
-from streamlog.schemas.shapes import Shape
+from streamlog.schemas.shapes import TypeShape
 
 SCHEMA_BYTES_MAX: Final = 400_000
 """The size limit of a schema. Its escaped text must fit in one record of the default maximum size."""
@@ -21,7 +21,7 @@ class Codec:
     """Converts the values of one type. The bytes exclude the schema id and Protobuf's message indexes."""
 
     @property
-    def shape(self) -> Shape:
+    def shape(self) -> TypeShape:
         """The type of the values."""
         raise NotImplementedError
 

@@ -28,7 +28,7 @@ from streamlog.schemas.shapes import (
     Convert,
     Field,
     Misfit,
-    Shape,
+    TypeShape,
     from_json,
     unexpected,
 )
@@ -185,13 +185,13 @@ class MessageCodec(Codec):
         return value
 
     @cached_property
-    def shape(self) -> Shape:
+    def shape(self) -> TypeShape:
         return self._shape(self.descriptor, (), [FIELDS_MAX])
 
-    def _shape(self, descriptor: Any, enclosing: tuple[str, ...], budget: list[int]) -> Shape:
+    def _shape(self, descriptor: Any, enclosing: tuple[str, ...], budget: list[int]) -> TypeShape:
         name = descriptor.full_name
         if name in _WELL_KNOWN:
-            return Shape(_WELL_KNOWN[name].kind)
+            return TypeShape(_WELL_KNOWN[name].kind)
         if name in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
             return ANY
         budget[0] -= len(descriptor.fields)
@@ -204,20 +204,20 @@ class MessageCodec(Codec):
             else:
                 shape = _scalar_shape(element)
             if is_repeated(field):
-                shape = Shape("map" if is_map(field) else "array", shape)
+                shape = TypeShape("map" if is_map(field) else "array", shape)
             identity = field.number, name.removeprefix(f"{descriptor.file.package}.")
             fields.append(Field(field.name, shape, defaults[field.name], _is_nullable(field), (), *identity))
-        return Shape("record", fields=tuple(fields))
+        return TypeShape("record", fields=tuple(fields))
 
 
-def _scalar_shape(field: Any) -> Shape:
-    return Shape("bytes" if field.type == field.TYPE_BYTES else _KINDS[field.cpp_type])
+def _scalar_shape(field: Any) -> TypeShape:
+    return TypeShape("bytes" if field.type == field.TYPE_BYTES else _KINDS[field.cpp_type])
 
 
 def _message_from_json(descriptor: Any, value: Any) -> Any:
     """Convert JSON to a plain value. Unlike a shape, a descriptor also describes recursive messages."""
     if (known := _WELL_KNOWN.get(descriptor.full_name)) is not None:
-        return _scalar_from_json(Shape(known.kind), value)
+        return _scalar_from_json(TypeShape(known.kind), value)
     for field in descriptor.fields if isinstance(value, dict) else ():
         try:
             if value.get(field.name) is not None:
@@ -238,7 +238,7 @@ def _field_from_json(field: Any, value: Any) -> Any:
     return list(map(convert, value)) if is_repeated(field) and isinstance(value, list) else convert(value)
 
 
-def _scalar_from_json(shape: Shape, value: Any) -> Any:
+def _scalar_from_json(shape: TypeShape, value: Any) -> Any:
     convert = from_json(shape)
     return value if convert is None else convert(value)
 

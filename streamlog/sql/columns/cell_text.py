@@ -19,9 +19,9 @@ from streamlog.files.number_cells import is_identifier
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.functions.functions import SYNONYMS
+from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import STRING, SqlType, type_of
-from streamlog.sql.parsing.rewriting import changed, name_of, parts_of
+from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of
 
 _ONLY_STRINGS = ("CONCAT", "CONCAT_WS", "REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
 """The functions in which any argument can be the string."""

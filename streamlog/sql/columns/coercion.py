@@ -14,7 +14,7 @@ from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.scope import Compiled
+from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
 from streamlog.sql.functions.types import (
     BIGINT,
@@ -66,7 +66,7 @@ class Coercion:
         self.is_exact = False
         """Whether literals with a decimal point are currently compiled as DECIMAL."""
 
-    def exactly(self, node: syntax.Expression) -> Compiled:
+    def exactly(self, node: syntax.Expression) -> CompiledExpression:
         """Compile an expression with DECIMAL literals."""
         before, self.is_exact = self.is_exact, True
         try:
@@ -74,7 +74,7 @@ class Coercion:
         finally:
             self.is_exact = before
 
-    def together(self, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
+    def together(self, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
         """Compile operands. If one of them is a DECIMAL, so are the literals in the others."""
         operands = [self._compiler.compile(node) for node in nodes]
         if self.is_exact or not any(one.type.contains("DECIMAL") for one in operands):
@@ -84,7 +84,7 @@ class Coercion:
             for node, one in zip(nodes, operands, strict=True)
         ]
 
-    def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[Compiled]:
+    def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[CompiledExpression]:
         """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
         first, *others = self.together(nodes)
         others = [
@@ -100,19 +100,27 @@ class Coercion:
         return operands
 
     def _as_milliseconds(
-        self, node: syntax.Expression, operand: Compiled, column: syntax.Expression, other: Compiled
-    ) -> Compiled | None:
+        self,
+        node: syntax.Expression,
+        operand: CompiledExpression,
+        column: syntax.Expression,
+        other: CompiledExpression,
+    ) -> CompiledExpression | None:
         """Convert a string constant that is compared with a column such as `rowtime`, or return None."""
         is_time = isinstance(column, syntax.Name) and column.name.lower().rpartition(".")[2] in _MILLISECONDS
         if not is_time or other.type.name != "BIGINT" or operand.type != STRING:
             return None
         text = self._compiler.constant(node)
         time = parse_constant(text, TIMESTAMP) if isinstance(text, str) else None
-        return None if time is None else Compiled(self._compiler.value(to_ms(time)), BIGINT, False)
+        return None if time is None else CompiledExpression(self._compiler.value(to_ms(time)), BIGINT, False)
 
     def _parsed(
-        self, node: syntax.Expression, operand: Compiled, other: Compiled, is_list: bool = False
-    ) -> Compiled:
+        self,
+        node: syntax.Expression,
+        operand: CompiledExpression,
+        other: CompiledExpression,
+        is_list: bool = False,
+    ) -> CompiledExpression:
         """Convert a string constant to the type of the other operand, if that type has a string form."""
         type = other.type
         is_parsable = (
@@ -123,19 +131,21 @@ class Coercion:
         text = self._compiler.constant(node)
         value = parse_constant(text, type) if isinstance(text, str) else None
         if value is not None:
-            return Compiled(self._compiler.value(value), type_of_value(value), False)
+            return CompiledExpression(self._compiler.value(value), type_of_value(value), False)
         if isinstance(text, str) and type.name in MOMENTS and (text or not type.is_from_text):
             message = f"{text!r:.80} is not a valid date or timestamp; write it as '2026-01-05 10:00:00'"
             raise self._compiler.scope.error(node, message)
         return operand
 
-    def as_string(self, operand: Compiled) -> Compiled:
+    def as_string(self, operand: CompiledExpression) -> CompiledExpression:
         """Convert an operand to a string if it was read from CSV. Return any other operand unchanged."""
         if not operand.type.is_from_text:
             return operand
-        return Compiled(f"{self._compiler.value(_string)}({operand.source})", STRING, operand.has_null)
+        return CompiledExpression(
+            f"{self._compiler.value(_string)}({operand.source})", STRING, operand.has_null
+        )
 
-    def arguments(self, function: str, nodes: Sequence[syntax.Expression]) -> list[Compiled]:
+    def arguments(self, function: str, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
         """Compile the arguments of a function."""
         if function in _COMBINE_ARGUMENTS:
             arguments = self.together(nodes)

@@ -25,12 +25,11 @@ from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
-from streamlog.sql.columns.scope import Compiled, Known, Scope, Values
+from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.fast_forms import Variable, fast_form
-from streamlog.sql.functions.functions import PATTERN_FIRST, SYNONYMS, built_in_name, find_function
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
     OPERATORS,
@@ -44,6 +43,7 @@ from streamlog.sql.functions.operators import (
     opposite,
     without_null_key,
 )
+from streamlog.sql.functions.registry import PATTERN_FIRST, SYNONYMS, built_in_name, find_function
 from streamlog.sql.functions.types import (
     ANY,
     BOOLEAN,
@@ -61,9 +61,7 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import columns_in
-
-__all__ = ["Compiled", "Compiler", "Known", "Scope", "Values", "value_of"]
+from streamlog.sql.parsing.tree_transforms import columns_in
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
 _NATIVE: Final = ("INTEGER", "BIGINT", "DOUBLE")
@@ -88,7 +86,7 @@ class Compiler:
         self.coercion = Coercion(self)
         self._conversions: list[Conversion] = []
 
-    def compile(self, expression: syntax.Expression) -> Compiled:
+    def compile(self, expression: syntax.Expression) -> CompiledExpression:
         """Compile an expression to Python source.
 
         Raises:
@@ -135,31 +133,31 @@ class Compiler:
 
     # -- nodes -------------------------------------------------------------------------------------------
 
-    def literal(self, node: syntax.Literal) -> Compiled:
+    def literal(self, node: syntax.Literal) -> CompiledExpression:
         if node.digits and self.coercion.is_exact:
             number = Decimal(node.digits)
-            return Compiled(self.value(number), type_of_decimal(number), False)
-        return Compiled(self.value(node.value), type_of_value(node.value), node.value is None)
+            return CompiledExpression(self.value(number), type_of_decimal(number), False)
+        return CompiledExpression(self.value(node.value), type_of_value(node.value), node.value is None)
 
-    def parameter(self, node: syntax.Parameter) -> Compiled:
+    def parameter(self, node: syntax.Parameter) -> CompiledExpression:
         if node.number >= len(self.scope.parameters):
             message = f"there is no value for this ?; {len(self.scope.parameters)} were passed"
             raise self.scope.error(node, message)
         name, value = f"p{node.number}", self.scope.parameters[node.number]
         self.names[name] = value
-        return Compiled(name, type_of_value(value), value is None)
+        return CompiledExpression(name, type_of_value(value), value is None)
 
-    def name(self, node: syntax.Name) -> Compiled:
+    def name(self, node: syntax.Name) -> CompiledExpression:
         for names in reversed(self._locals):
             if node.source is None and node.name.upper() in names:
-                return Compiled(names[node.name.upper()], UNKNOWN)
+                return CompiledExpression(names[node.name.upper()], UNKNOWN)
         known = self.scope.find(node)
-        return Compiled(known.source, known.type, known.has_null)
+        return CompiledExpression(known.source, known.type, known.has_null)
 
-    def star(self, node: syntax.Star) -> Compiled:
+    def star(self, node: syntax.Star) -> CompiledExpression:
         raise self.scope.error(node, "* is only allowed as an item of the select list, or in COUNT(*)")
 
-    def unary(self, node: syntax.Unary) -> Compiled:
+    def unary(self, node: syntax.Unary) -> CompiledExpression:
         operand = self.compile(node.operand)
         if node.operator == "NOT":
             self._check(node, operand, "BOOLEAN")
@@ -169,7 +167,7 @@ class Compiler:
         call = "-{}" if operand.type.name in _NATIVE else f"{self.value(OPERATORS['-'])}(0, {{}})"
         return self._made([operand], call.format, operand.type, makes_null=operand.type.name == ANY)
 
-    def binary(self, node: syntax.Binary) -> Compiled:
+    def binary(self, node: syntax.Binary) -> CompiledExpression:
         sign = node.operator
         if sign in ("AND", "OR"):
             return self._connected(node, sign)
@@ -211,7 +209,7 @@ class Compiler:
         self,
         name: str,
         nodes: Sequence[syntax.Expression],
-        arguments: Sequence[Compiled],
+        arguments: Sequence[CompiledExpression],
         function: Callable[..., Any],
         sees_null: bool = True,
     ) -> str | None:
@@ -236,19 +234,19 @@ class Compiler:
     def constant(self, node: syntax.Expression) -> object:
         """Return the value of a literal or parameter, or None for any other expression."""
         if isinstance(node, syntax.Parameter):
-            if isinstance(self.scope.parameters, Values):
+            if isinstance(self.scope.parameters, ParameterValues):
                 self.scope.parameters.are_fixed = True
             return (*self.scope.parameters, None)[min(node.number, len(self.scope.parameters))]
         return node.value if isinstance(node, syntax.Literal) else None
 
     def _made(
         self,
-        parts: Sequence[Compiled],
+        parts: Sequence[CompiledExpression],
         result: Callable[..., str],
         type: SqlType,
         *,
         makes_null: bool = False,
-    ) -> Compiled:
+    ) -> CompiledExpression:
         """Apply `result` to the sources of the operands, evaluating to NULL if any operand is NULL.
 
         `result` must use each source once.
@@ -262,9 +260,11 @@ class Compiler:
         source = result(*sources)
         if checks:
             source = f"None if {' or '.join(checks)} else {source}"
-        return Compiled(f"({source})", type, bool(checks) or makes_null, all(part.is_sure for part in parts))
+        return CompiledExpression(
+            f"({source})", type, bool(checks) or makes_null, all(part.is_sure for part in parts)
+        )
 
-    def _connected(self, node: syntax.Binary, sign: str) -> Compiled:
+    def _connected(self, node: syntax.Binary, sign: str) -> CompiledExpression:
         """Compile a chain of ANDs or ORs into a flat expression, because generated SQL has long chains."""
         parts: list[syntax.Expression] = []
         left: syntax.Expression = node
@@ -282,9 +282,9 @@ class Compiler:
         )
         nulls = " or ".join(f"{name} is None" for name, one in zip(names, made, strict=True) if one.has_null)
         source = f"{end} if {ends} else " + (f"None if {nulls} else " if nulls else "") + rest
-        return Compiled(f"({source})", BOOLEAN, bool(nulls))
+        return CompiledExpression(f"({source})", BOOLEAN, bool(nulls))
 
-    def between(self, node: syntax.Between) -> Compiled:
+    def between(self, node: syntax.Between) -> CompiledExpression:
         operand, low, high = self.coercion.compared((node.operand, node.low, node.high))
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
@@ -299,14 +299,14 @@ class Compiler:
             has_null = " | ".join(f"(({name} := {one.source}) is None)" for name, one in pairs)
             with_null = f"{self.value(between)}({value}, {first}, {last}, {node.is_not})"
             inside = f"{'not ' * node.is_not}{first} <= {value} <= {last}"
-            return Compiled(f"({with_null} if {has_null} else {inside})", BOOLEAN)
+            return CompiledExpression(f"({with_null} if {has_null} else {inside})", BOOLEAN)
         sources = f"{operand.source}, {low.source}, {high.source}"
-        return Compiled(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
+        return CompiledExpression(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
 
-    def contained(self, node: syntax.In) -> Compiled:
+    def contained(self, node: syntax.In) -> CompiledExpression:
         operand, *values = self.coercion.compared((node.operand, *node.values), is_list=True)
         if not node.values:  # A subquery returned no rows.
-            return Compiled(f"({node.is_not})", BOOLEAN, False)
+            return CompiledExpression(f"({node.is_not})", BOOLEAN, False)
         constants = [self.constant(value) for value in node.values]
         for value, found in zip(node.values, values, strict=True):
             self._check_comparable(value, operand.type, found.type)
@@ -316,32 +316,36 @@ class Compiler:
             among = f"{{}} {'not ' * node.is_not}in {self.value(frozenset(constants))}"
             return self._made([operand], among.format, BOOLEAN)
         sources = ", ".join(value.source for value in values)
-        return Compiled(f"{self.value(is_in)}({operand.source}, ({sources},), {node.is_not})", BOOLEAN)
+        return CompiledExpression(
+            f"{self.value(is_in)}({operand.source}, ({sources},), {node.is_not})", BOOLEAN
+        )
 
-    def like(self, node: syntax.Like) -> Compiled:
+    def like(self, node: syntax.Like) -> CompiledExpression:
         operand, pattern = self.coercion.as_string(self.compile(node.operand)), self.compile(node.pattern)
         self._check(node.operand, operand, "STRING")
         self._check(node.pattern, pattern, "STRING")
         escape = "None" if node.escape is None else self.compile(node.escape).source
         if ANY in (operand.type.name, pattern.type.name):
             sources = f"{operand.source}, {pattern.source}, {escape}, {node.ignores_case}, {node.is_not}"
-            return Compiled(f"{self.value(like)}({sources})", BOOLEAN)
+            return CompiledExpression(f"{self.value(like)}({sources})", BOOLEAN)
         name, match = self.temporary(), self.temporary()
         made = f"{self.value(like_pattern)}({pattern.source}, {escape}, {node.ignores_case})"
         found = f"{match}.fullmatch({name}) is {'None' if node.is_not else 'not None'}"
         nothing = f"({name} := {operand.source}) is None or ({match} := {made}) is None"
-        return Compiled(f"(None if {nothing} else {found})", BOOLEAN)
+        return CompiledExpression(f"(None if {nothing} else {found})", BOOLEAN)
 
-    def is_null(self, node: syntax.IsNull) -> Compiled:
+    def is_null(self, node: syntax.IsNull) -> CompiledExpression:
         # Python warns about `1 is None`.
         found = f"({self.temporary()} := {self.compile(node.operand).source})"
-        return Compiled(f"({found} is {'not ' * node.is_not}None)", BOOLEAN, False)
+        return CompiledExpression(f"({found} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
-    def is_distinct(self, node: syntax.IsDistinct) -> Compiled:
+    def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:
         left, right = (one.source for one in self.coercion.together((node.left, node.right)))
-        return Compiled(f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False)
+        return CompiledExpression(
+            f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False
+        )
 
-    def case(self, node: syntax.Case) -> Compiled:
+    def case(self, node: syntax.Case) -> CompiledExpression:
         tests = []
         for condition, _ in node.branches:
             if node.subject is not None:
@@ -355,9 +359,9 @@ class Compiler:
         for test, found in reversed(list(zip(tests, results, strict=False))):
             source = f"({found.source} if {test.source} is True else {source})"
         is_sure = all(one.is_sure and not one.may_be_anything for one in results)
-        return Compiled(source, common([one.type for one in results]), is_sure=is_sure)
+        return CompiledExpression(source, common([one.type for one in results]), is_sure=is_sure)
 
-    def cast(self, node: syntax.Cast) -> Compiled:
+    def cast(self, node: syntax.Cast) -> CompiledExpression:
         type = type_of(node.to)
         if isinstance(type, str):
             raise self.scope.error(node.to, type)
@@ -367,9 +371,9 @@ class Compiler:
         operand = self.coercion.exactly(node.operand) if is_exact else self.compile(node.operand)
         arguments = f"{operand.source}, {self.value(type)}"
         if self.scope.text[node.at : node.at + node.width].upper() == "TRY_CAST":  # NULLs are expected.
-            return Compiled(f"{self.value(cast)}({arguments})", type)
+            return CompiledExpression(f"{self.value(cast)}({arguments})", type)
         conversion, inputs = self._conversion(node, node.operand)
-        return Compiled(f"{self.value(conversion.cast)}({arguments}{inputs})", type)
+        return CompiledExpression(f"{self.value(conversion.cast)}({arguments}{inputs})", type)
 
     def _conversion(
         self, node: syntax.Cast | syntax.Call, operand: syntax.Expression
@@ -383,46 +387,48 @@ class Compiler:
         self._conversions.append(Conversion(node, [known.name for known in columns]))
         return self._conversions[-1], "".join(f", {known.source}" for known in columns)
 
-    def item(self, node: syntax.Item) -> Compiled:
+    def item(self, node: syntax.Item) -> CompiledExpression:
         operand, index = self.compile(node.operand), self.compile(node.index)
         source = f"{self.value(item)}({operand.source}, {index.source})"
-        return Compiled(source, operand.type.element or UNKNOWN)
+        return CompiledExpression(source, operand.type.element or UNKNOWN)
 
-    def field(self, node: syntax.Field) -> Compiled:
+    def field(self, node: syntax.Field) -> CompiledExpression:
         operand = self.compile(node.operand)
         types = {name.upper(): (name, type) for name, type in operand.type.fields}
         if types and node.name.upper() not in types:
             names = ", ".join(name for name, _ in types.values())
             raise self.scope.error(node, f"there is no field {node.name!r}; the fields are {names}")
         name, type = types.get(node.name.upper(), (node.name, UNKNOWN))
-        return Compiled(f"{self.value(item)}({operand.source}, {self.value(name)})", type)
+        return CompiledExpression(f"{self.value(item)}({operand.source}, {self.value(name)})", type)
 
-    def array(self, node: syntax.MakeArray) -> Compiled:
+    def array(self, node: syntax.MakeArray) -> CompiledExpression:
         made = self.coercion.together(node.values)
         source = "[" + ", ".join(one.source for one in made) + "]"
-        return Compiled(source, SqlType("ARRAY", common([one.type for one in made])))
+        return CompiledExpression(source, SqlType("ARRAY", common([one.type for one in made])))
 
-    def map(self, node: syntax.MakeMap) -> Compiled:
+    def map(self, node: syntax.MakeMap) -> CompiledExpression:
         values = self.coercion.together([value for _, value in node.entries])
         pairs = [(self.compile(key), value) for (key, _), value in zip(node.entries, values, strict=True)]
         source = "{" + ", ".join(f"{key.source}: {value.source}" for key, value in pairs) + "}"
         if any(key.has_null for key, _ in pairs):
             source = f"{self.value(without_null_key)}({source})"
-        return Compiled(source, SqlType("MAP", common([value.type for _, value in pairs])))
+        return CompiledExpression(source, SqlType("MAP", common([value.type for _, value in pairs])))
 
-    def struct(self, node: syntax.MakeStruct) -> Compiled:
+    def struct(self, node: syntax.MakeStruct) -> CompiledExpression:
         made = [(name, self.compile(value)) for name, value in node.fields]
         source = "{" + ", ".join(f"{self.value(name)}: {value.source}" for name, value in made) + "}"
-        return Compiled(source, SqlType("STRUCT", fields=tuple((name, value.type) for name, value in made)))
+        return CompiledExpression(
+            source, SqlType("STRUCT", fields=tuple((name, value.type) for name, value in made))
+        )
 
-    def function(self, node: syntax.Lambda) -> Compiled:
+    def function(self, node: syntax.Lambda) -> CompiledExpression:
         names = {name.upper(): self.temporary() for name in node.names}
         self._locals.append(names)
         body = self.compile(node.body)
         self._locals.pop()
-        return Compiled(f"(lambda {', '.join(names.values())}: {body.source})", body.type)
+        return CompiledExpression(f"(lambda {', '.join(names.values())}: {body.source})", body.type)
 
-    def call(self, node: syntax.Call) -> Compiled:
+    def call(self, node: syntax.Call) -> CompiledExpression:
         given = list(node.arguments)
         if node.name in PATTERN_FIRST and len(given) > 1 and not isinstance(given[0], _CONSTANTS):
             given[:2] = given[1], given[0]  # Other databases take the string first.
@@ -443,14 +449,14 @@ class Compiler:
         elif name in PARSING_FUNCTIONS:
             conversion, inputs = self._conversion(node, given[0])
             source = f"{self.value(conversion.call)}({self.value(found.call)}, ({sources},){inputs})"
-        return Compiled(source, found.type, is_sure=is_sure)
+        return CompiledExpression(source, found.type, is_sure=is_sure)
 
     def _check_constants(self, name: str, arguments: Sequence[syntax.Expression]) -> None:
         """Validate constant time units and regular expressions before any row is read."""
         if error := check_constants(name, lambda index: self.constant(arguments[index]), len(arguments)):
             raise self.scope.error(arguments[error[0]], error[1])
 
-    def over(self, node: syntax.Over) -> Compiled:
+    def over(self, node: syntax.Over) -> CompiledExpression:
         """Type-check a window function call. The query executor computes its column separately."""
         given = [one for one in node.arguments if not isinstance(one, syntax.Star)]
         for one in (*node.partition_by, *(each.expression for each in node.order_by)):
@@ -458,14 +464,14 @@ class Compiler:
         found = window_functions.type_of(node.name, [self.compile(one).type for one in given])
         if isinstance(found, str):
             raise self.scope.error(node, found)
-        return Compiled("None", found)
+        return CompiledExpression("None", found)
 
-    def subquery(self, node: syntax.Subquery) -> Compiled:
+    def subquery(self, node: syntax.Subquery) -> CompiledExpression:
         raise self.scope.error(node, "a subquery is not allowed here")
 
     # -- types -------------------------------------------------------------------------------------------
 
-    def _check(self, node: syntax.Node, found: Compiled, wanted: str) -> None:
+    def _check(self, node: syntax.Node, found: CompiledExpression, wanted: str) -> None:
         if found.type.name not in (wanted, ANY):
             raise self.scope.error(node, f"expected {wanted}, not {found.type}")
 
@@ -506,7 +512,7 @@ def _is_same_kind(left: SqlType, right: SqlType) -> bool:
     return (left.is_number and right.is_number) or (left.name == right.name != ANY)
 
 
-_PARTS: Final[Mapping[type, Callable[[Compiler, Any], Compiled]]] = {
+_PARTS: Final[Mapping[type, Callable[[Compiler, Any], CompiledExpression]]] = {
     syntax.Literal: Compiler.literal,
     syntax.Parameter: Compiler.parameter,
     syntax.Name: Compiler.name,

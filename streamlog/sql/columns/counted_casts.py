@@ -9,7 +9,7 @@ from typing import Any, Final
 from streamlog.sql import provenance, syntax
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
-from streamlog.sql.parsing.writing import written
+from streamlog.sql.parsing.sql_text import written
 
 PARSING_FUNCTIONS: Final = frozenset(
     {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}

@@ -8,7 +8,8 @@ from decimal import Decimal
 from typing import Any, Final
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.compiler import Compiled, Compiler
+from streamlog.sql.columns.compiler import Compiler
+from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.functions.operators import is_in
 from streamlog.sql.functions.types import BOOLEAN
 
@@ -21,7 +22,7 @@ _SAME_EQUALITY: Final[dict[type, tuple[type, ...]]] = {
 """For each type, the types for which Python's equality with it is also SQL's."""
 
 
-class Members:
+class InValues:
     """The constant values on the right of IN."""
 
     def __init__(self, values: Iterable[Any]) -> None:
@@ -70,14 +71,14 @@ class InSet(syntax.Node, frozen=True):
     """An IN condition whose subquery has been evaluated. The values are not nodes, since there may be millions."""
 
     operand: syntax.Expression
-    members: Members
+    members: InValues
     is_not: bool
 
 
 class SetCompiler(Compiler):
-    """A compiler that uses `Members` for evaluated subqueries and for lists of integers."""
+    """A compiler that uses `InValues` for evaluated subqueries and for lists of integers."""
 
-    def compile(self, expression: Any) -> Compiled:
+    def compile(self, expression: Any) -> CompiledExpression:
         if isinstance(expression, InSet):
             at, width = expression.at, expression.width
             examples = tuple(syntax.Literal(one, at=at, width=width) for one in expression.members.examples)
@@ -87,8 +88,10 @@ class SetCompiler(Compiler):
         if isinstance(expression, syntax.In):
             values = [one.value if isinstance(one, syntax.Literal) else None for one in expression.values]
             if all(type(value) is int for value in values):
-                return self._lookup(expression.operand, Members(values), expression.is_not)
+                return self._lookup(expression.operand, InValues(values), expression.is_not)
         return compiled
 
-    def _lookup(self, operand: syntax.Expression, members: Members, is_not: bool) -> Compiled:
-        return Compiled(f"{self.value(members.contains)}({self.compile(operand).source}, {is_not})", BOOLEAN)
+    def _lookup(self, operand: syntax.Expression, members: InValues, is_not: bool) -> CompiledExpression:
+        return CompiledExpression(
+            f"{self.value(members.contains)}({self.compile(operand).source}, {is_not})", BOOLEAN
+        )

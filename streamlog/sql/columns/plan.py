@@ -16,17 +16,17 @@ from streamlog.client.rows import Row
 from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql import provenance, syntax
-from streamlog.sql.columns.compiler import Compiled, Known, Scope
-from streamlog.sql.columns.inference import exact_type
 from streamlog.sql.columns.membership import InSet, SetCompiler
-from streamlog.sql.columns.ordering import representatives
+from streamlog.sql.columns.scope import CompiledExpression, Scope, ScopeColumn
+from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.vectors import masked
+from streamlog.sql.formats.inference import exact_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
-from streamlog.sql.functions.functions import is_function, unknown_function
+from streamlog.sql.functions.registry import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import (
+from streamlog.sql.parsing.tree_transforms import (
     changed,
     columns_in,
     expand_fields,
@@ -56,14 +56,14 @@ Named = tuple["str | None", str]
 """The source of a column and the column's name within that source."""
 
 
-class Readable(Protocol):
+class BlockSource(Protocol):
     """A source of blocks."""
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         """Yield the row count and columns of each block. If `follows` is true, wait for new records."""
 
 
-class Table(Readable, Protocol):
+class QueryInput(BlockSource, Protocol):
     """The input of a query: a topic or a join of several topics."""
 
     @property
@@ -79,7 +79,7 @@ class Table(Readable, Protocol):
         """The columns that `*` expands to."""
 
 
-class Expressions:
+class ExpressionEvaluator:
     """An evaluator of expressions over columns, which compiles them for the types of each block."""
 
     def __init__(
@@ -115,7 +115,9 @@ class Expressions:
         known = [
             (
                 source,
-                Known(shown, self._variables[name], *(types or {}).get(name, (self._columns[name], True))),
+                ScopeColumn(
+                    shown, self._variables[name], *(types or {}).get(name, (self._columns[name], True))
+                ),
             )
             for name, (source, shown) in self.named.items()
         ]
@@ -124,14 +126,14 @@ class Expressions:
             self._scope = scope
         return scope
 
-    def check(self, expression: syntax.Expression) -> Compiled:
+    def check(self, expression: syntax.Expression) -> CompiledExpression:
         """Type-check an expression against these columns, and raise `SqlError` if it is invalid."""
         return SetCompiler(self.scope()).compile(expression)
 
-    def with_more(self, columns: Mapping[str, SqlType]) -> Expressions:
+    def with_more(self, columns: Mapping[str, SqlType]) -> ExpressionEvaluator:
         """Return a new evaluator with additional columns."""
         named = {**self.named, **{name: (None, name) for name in columns}}
-        return Expressions(self._text, {**self._columns, **columns}, self._parameters, named=named)
+        return ExpressionEvaluator(self._text, {**self._columns, **columns}, self._parameters, named=named)
 
     def constant(self, expression: syntax.Expression) -> Any:
         """Return the value of a literal or parameter, or None for any other expression."""
@@ -207,14 +209,14 @@ class Expressions:
         return compiler.loop([self._variables[name] for name in names] or ["row"], compiled.source)
 
 
-class Selected(msgspec.Struct):
+class ResultColumn(msgspec.Struct):
     """A column of the query result."""
 
     name: str
     expression: syntax.Expression
 
 
-class Folded(msgspec.Struct):
+class AggregateCall(msgspec.Struct):
     """An aggregate call in a query: the aggregate function and its arguments."""
 
     about: SqlAggregate
@@ -231,11 +233,11 @@ class Folded(msgspec.Struct):
 class Plan:
     """A validated query: its result columns, and the groups and aggregates that they are computed from."""
 
-    def __init__(self, text: str, query: syntax.Query, table: Table, parameters: Sequence[Any]) -> None:
+    def __init__(self, text: str, query: syntax.Query, table: QueryInput, parameters: Sequence[Any]) -> None:
         """Validate and plan a query, raising `SqlError` if it is invalid."""
         self.text, self.query = text, query
         source = query.source.alias or query.source.name
-        self.rows = Expressions(text, table.columns, parameters, source, table.named)
+        self.rows = ExpressionEvaluator(text, table.columns, parameters, source, table.named)
         self._check_functions()
         self.selected = self._selected(query, table)
         self.names = _unique_names([column.name for column in self.selected])
@@ -253,7 +255,7 @@ class Plan:
         self.having: syntax.Expression | None = changed(
             query.having, lambda node: self._resolved(node) if isinstance(node, syntax.Name) else None
         )
-        self.folds: list[Folded] = []
+        self.folds: list[AggregateCall] = []
         results = [*(column.expression for column in self.selected), *self.order]
         if self.having is not None:
             results.append(self.having)
@@ -311,7 +313,7 @@ class Plan:
         if self.query.having is not None:
             self._reject_windows(self.query.having)
 
-    def _selected(self, query: syntax.Query, table: Table) -> list[Selected]:
+    def _selected(self, query: syntax.Query, table: QueryInput) -> list[ResultColumn]:
         found = []
         for number, one in enumerate(query.select, 1):
             expression = one.expression
@@ -321,24 +323,24 @@ class Plan:
             if isinstance(expression, syntax.Field) and expression.name == "*":
                 names = [name for name, _ in self.rows.check(expression.operand).type.fields]
                 found += [
-                    Selected(field.name, field) for field in expand_fields(self.text, expression, names)
+                    ResultColumn(field.name, field) for field in expand_fields(self.text, expression, names)
                 ]
                 continue
             name = one.alias or name_of(expression, number)
             is_window = query.window is not None and name.lower() in WINDOW_COLUMNS
             if one.alias is None and isinstance(expression, syntax.Name) and not is_window:
                 name = self.rows.scope().find(expression).name
-            found.append(Selected(name, expression))
+            found.append(ResultColumn(name, expression))
         return found
 
-    def _all(self, star: syntax.Star, table: Table) -> list[Selected]:
+    def _all(self, star: syntax.Star, table: QueryInput) -> list[ResultColumn]:
         """Expand `*` or `c.*` into result columns."""
         found = []
         for column in table.shown:
             source, name = self.rows.named[column]
             if star.source is None or star.source.upper() == (source or "").upper():
                 of = None if table.named is None else source
-                found.append(Selected(name, syntax.Name(name, of, at=star.at, width=star.width)))
+                found.append(ResultColumn(name, syntax.Name(name, of, at=star.at, width=star.width)))
         if not found:
             raise error_at(self.text, star.at, star.width, f"unknown source {star.source!r}")
         return found
@@ -382,18 +384,18 @@ class Plan:
         self.order = [changed(one, change) for one in self.order]
         if self.having is not None:
             self.having = changed(self.having, change)
-        self.results = Expressions(self.text, types, self.rows._parameters)
+        self.results = ExpressionEvaluator(self.text, types, self.rows._parameters)
         for expression in (*(column.expression for column in self.selected), *self.order):
             self.results.check(expression)
         if self.having is not None:
             self.results.check(self.having)
 
-    def _folded(self, node: syntax.Call) -> Folded:
+    def _folded(self, node: syntax.Call) -> AggregateCall:
         """Validate and plan an aggregate call, raising `SqlError` if its arguments are invalid."""
         about = AGGREGATES[node.name]
         given = node.arguments
         if node.name == "COUNT" and (not given or isinstance(given[0], syntax.Star)):
-            return Folded(COUNT_ROWS, COUNT_ROWS.make(None), (), self._type(COUNT_ROWS, []))
+            return AggregateCall(COUNT_ROWS, COUNT_ROWS.make(None), (), self._type(COUNT_ROWS, []))
         columns, constants = given[: about.columns], given[about.columns :]
         if message := about.mistake(node.name, len(given)):
             raise error_at(self.text, node.at, node.width, message)
@@ -423,7 +425,7 @@ class Plan:
             raise error_at(self.text, columns[-1].at, columns[-1].width, message)
         result = self._type(about, [*types, *[UNKNOWN] * len(values)])
         takes_numbers = about.takes_numbers or (about.compares and types[0].is_number)
-        return Folded(
+        return AggregateCall(
             about, about.make(col, *values), columns, result, tuple(values), takes_numbers, tuple(types)
         )
 
@@ -446,12 +448,12 @@ class Plan:
                 raise error_at(self.text, part.at, part.width, message)
 
     @property
-    def unselected_bounds(self) -> list[Selected]:
+    def unselected_bounds(self) -> list[ResultColumn]:
         """The bounds that a WINDOW clause adds to the result because the query does not select them."""
         if self.query.window is None or self.query.window.time is not None:
             return []
         known = [name.lower() for name in self.names]
-        return [Selected(name, syntax.Name(name)) for name in WINDOW_COLUMNS if name not in known]
+        return [ResultColumn(name, syntax.Name(name)) for name in WINDOW_COLUMNS if name not in known]
 
     @property
     def inputs(self) -> list[syntax.Expression]:
@@ -464,7 +466,7 @@ class Plan:
 
 
 def follow(
-    text: str, query: syntax.Query, table: Table, parameters: Sequence[Any]
+    text: str, query: syntax.Query, table: QueryInput, parameters: Sequence[Any]
 ) -> tuple[list[str], Callable[[], Generator[Row, None, None]]]:
     """Plan a push query that reads directly from its source.
 
@@ -486,16 +488,16 @@ def follow(
 
 
 def chosen_rows(
-    plan: Plan, table: Table, names: Sequence[str], follows: bool = False
+    plan: Plan, table: QueryInput, names: Sequence[str], follows: bool = False
 ) -> Iterator[tuple[int, Block]]:
     """Yield blocks of the named columns, keeping only the rows that satisfy WHERE."""
     return filtered(table, names, plan.rows, plan.query.where, follows)
 
 
 def filtered(
-    table: Readable,
+    table: BlockSource,
     names: Sequence[str],
-    rows: Expressions,
+    rows: ExpressionEvaluator,
     condition: syntax.Expression | None,
     follows: bool = False,
 ) -> Iterator[tuple[int, Block]]:

@@ -8,15 +8,15 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.inference import OVERRIDABLE
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.parsing.rewriting import changed
+from streamlog.sql.formats.inference import OVERRIDABLE
+from streamlog.sql.parsing.tree_transforms import changed
 
 if TYPE_CHECKING:
-    from streamlog.sql.columns.plan import Table
+    from streamlog.sql.columns.plan import QueryInput
 
 
-def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[Table]) -> syntax.Query:
+def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[QueryInput]) -> syntax.Query:
     """Qualify those names with the one source that has a regular column of that name, if there is one.
 
     Args:
@@ -36,7 +36,7 @@ def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[
         if isinstance(node, syntax.Name) and node.source is None:
             sources = owners.get(node.name.lower(), [])
             return replace(node, source=sources[0]) if len(sources) == 1 else node
-        return node if isinstance(node, (syntax.Subquery, syntax.Source)) else None
+        return node if isinstance(node, (syntax.Subquery, syntax.TableReference)) else None
 
     aliases = {one.alias.lower() for one in query.select if one.alias}
     order_by = tuple(

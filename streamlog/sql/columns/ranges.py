@@ -19,11 +19,11 @@ from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.coercion import parse_constant
 from streamlog.sql.columns.membership import InSet
-from streamlog.sql.columns.plan import Expressions
-from streamlog.sql.functions.functions import SYNONYMS
+from streamlog.sql.columns.plan import ExpressionEvaluator
+from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import TIMESTAMP
-from streamlog.sql.parsing.rewriting import parts_of
+from streamlog.sql.parsing.tree_transforms import parts_of
 
 END: Final = 1 << 63
 Ranges = list[tuple[int, int]]
@@ -76,7 +76,7 @@ def intersection(left: Ranges, right: Ranges) -> Ranges:
     return found
 
 
-def ranges_of(condition: syntax.Expression, rows: Expressions) -> dict[str, Ranges]:
+def ranges_of(condition: syntax.Expression, rows: ExpressionEvaluator) -> dict[str, Ranges]:
     """Return the ranges of each column that a validated condition restricts."""
     if isinstance(condition, syntax.Binary) and condition.operator in ("AND", "OR"):
         terms = [ranges_of(term, rows) for term in _terms(condition)]
@@ -112,7 +112,7 @@ def _both(left: dict[str, Ranges], right: dict[str, Ranges]) -> dict[str, Ranges
 
 
 def _compared(
-    operand: syntax.Expression, sign: str, bound: syntax.Expression, rows: Expressions
+    operand: syntax.Expression, sign: str, bound: syntax.Expression, rows: ExpressionEvaluator
 ) -> dict[str, Ranges]:
     column = _column(operand, rows)
     span = None if column is None else _span(_constant(bound, rows), operand)
@@ -124,7 +124,7 @@ def _compared(
     return {column: union([(start, end)])}
 
 
-def _listed(condition: syntax.In | InSet, rows: Expressions) -> dict[str, Ranges]:
+def _listed(condition: syntax.In | InSet, rows: ExpressionEvaluator) -> dict[str, Ranges]:
     column = _column(condition.operand, rows)
     if column is None:
         return {}
@@ -141,7 +141,7 @@ def _listed(condition: syntax.In | InSet, rows: Expressions) -> dict[str, Ranges
     return {column: union(found)}
 
 
-def _column(operand: syntax.Expression, rows: Expressions) -> str | None:
+def _column(operand: syntax.Expression, rows: ExpressionEvaluator) -> str | None:
     """Return the column that an operand refers to, directly or converted from milliseconds to a timestamp."""
     if isinstance(operand, syntax.Call) and operand.name == "FROM_UNIXTIME" and len(operand.arguments) == 1:
         operand = operand.arguments[0]
@@ -150,7 +150,7 @@ def _column(operand: syntax.Expression, rows: Expressions) -> str | None:
     return rows.used([operand])[0] if isinstance(operand, syntax.Name) else None
 
 
-def _constant(expression: syntax.Expression, rows: Expressions) -> Any:
+def _constant(expression: syntax.Expression, rows: ExpressionEvaluator) -> Any:
     """Evaluate an expression that is the same for every row, or return None."""
     if isinstance(expression, syntax.Literal):
         return expression.value

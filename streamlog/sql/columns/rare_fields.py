@@ -22,14 +22,14 @@ from streamlog.columns import Columns
 from streamlog.errors import SqlError
 from streamlog.record import TopicPartition
 from streamlog.sql import syntax
-from streamlog.sql.columns.decoding import can_be_field
-from streamlog.sql.columns.inference import WHOLE
-from streamlog.sql.columns.ordering import representatives
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
 from streamlog.sql.columns.scan import read_ranges, selected
+from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.execution import warn
-from streamlog.sql.parsing.rewriting import parts_of
+from streamlog.sql.formats.column_decoders import can_be_field
+from streamlog.sql.formats.inference import WHOLE
+from streamlog.sql.parsing.tree_transforms import parts_of
 
 T = TypeVar("T")
 SEARCHED_MAX: Final = 100_000

@@ -15,14 +15,14 @@ from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
 
 
-class Values(list[Any]):
+class ParameterValues(list[Any]):
     """The values of a statement's `?` placeholders, which may differ between executions."""
 
     are_fixed = False
     """Whether a value was used as a compile-time constant, so that it cannot be rebound."""
 
 
-class Known(msgspec.Struct, frozen=True):
+class ScopeColumn(msgspec.Struct, frozen=True):
     """A column that expressions can refer to, with its type and the Python source that reads it."""
 
     name: str
@@ -36,16 +36,16 @@ class Scope:
     """The columns visible to a query, looked up by case-insensitive name and optional source name."""
 
     def __init__(
-        self, text: str, columns: Sequence[tuple[str | None, Known]], parameters: Sequence[Any] = ()
+        self, text: str, columns: Sequence[tuple[str | None, ScopeColumn]], parameters: Sequence[Any] = ()
     ) -> None:
         self.text = text
         self.parameters = parameters
         self.columns = columns
-        self._by_name: dict[str, list[tuple[str | None, Known]]] = {}
+        self._by_name: dict[str, list[tuple[str | None, ScopeColumn]]] = {}
         for source, known in columns:
             self._by_name.setdefault(known.name.upper(), []).append((source, known))
 
-    def find(self, name: syntax.Name) -> Known:
+    def find(self, name: syntax.Name) -> ScopeColumn:
         """Resolve a column reference.
 
         Raises:
@@ -92,7 +92,7 @@ class Scope:
         return error_at(self.text, node.at, node.width, message)
 
 
-class Compiled(msgspec.Struct):
+class CompiledExpression(msgspec.Struct):
     """An expression compiled to Python source, which refers to values through `Compiler.names`."""
 
     source: str

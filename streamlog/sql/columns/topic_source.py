@@ -31,35 +31,34 @@ from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
-from streamlog.sql.columns import typed_json
-from streamlog.sql.columns.event_time import ColumnTimeRule, EventTime, milliseconds
-from streamlog.sql.columns.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference, exact_type
-from streamlog.sql.columns.record_batches import (
+from streamlog.sql.conversions import report_nulls
+from streamlog.sql.formats import typed_json
+from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
+from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
+from streamlog.sql.formats.record_batches import (
     header_column,
     latest_records,
     metadata_column,
     selected_records,
     with_origins,
 )
-from streamlog.sql.columns.sample_warnings import SampleWarnings
-from streamlog.sql.columns.value_formats import JsonValues, LineValues, Report, Values
-from streamlog.sql.conversions import report_nulls
+from streamlog.sql.formats.sample_warnings import SampleWarnings
+from streamlog.sql.formats.value_formats import JsonValues, LineValues, Report, ValueDecoder
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
-from streamlog.streams.rows.topology import Source
+from streamlog.streams.rows.topology import SourceNode
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
-    from streamlog.sql.columns.schema_sample import SchemaSample
-    from streamlog.sql.persistent.keys import Keys
+    from streamlog.sql.formats.schema_sample import SchemaSample
+    from streamlog.sql.persistent.catalogue.keys import KeyLayout
     from streamlog.streams.app import Streams
-    from streamlog.streams.steps.processing import Batch
+    from streamlog.streams.steps.processor import Batch
     from streamlog.streams.stream import Stream
 
-__all__ = ["NO_PARTITION", "OF_RECORDS", "Block", "Layout", "TopicSource", "exact_type"]
 
 Block = dict[str, Sequence[Any]]
 """Columns by name, all of the same length."""
@@ -86,11 +85,11 @@ _RECORD_FIELDS: Final = {
 _POSITIONS: Final = ("timestamp", "offset", "partition")
 
 
-class Layout(msgspec.Struct):
+class TopicLayout(msgspec.Struct):
     """The schema of a topic, which maps the parts of its records to columns."""
 
-    values: Values
-    keys: Keys | None = None
+    values: ValueDecoder
+    keys: KeyLayout | None = None
     """The columns that are stored in the record keys."""
     is_table: bool = False
     """Whether only the latest record for each key is a row."""
@@ -109,7 +108,7 @@ class TopicSource:
         topic: str,
         partitions: int,
         nonce: str,
-        layout: Layout | None = None,
+        layout: TopicLayout | None = None,
         remembered: Found | None = None,
         *,
         semantics: int | None = None,
@@ -145,7 +144,7 @@ class TopicSource:
         self.registered: SchemaSample | None = None
         """The registered data in the sample, or None if there can be none."""
         if layout is None and cluster is not None and may_have_schemas(cluster):
-            from streamlog.sql.columns import schema_sample
+            from streamlog.sql.formats import schema_sample
 
             self.registered = schema_sample.SchemaSample(cluster, topic)
         if layout is None:
@@ -155,7 +154,7 @@ class TopicSource:
 
     # -- columns -----------------------------------------------------------------------------------------
 
-    def _use(self, layout: Layout) -> None:
+    def _use(self, layout: TopicLayout) -> None:
         """Adopt a schema, and decide which names refer to pseudo-columns."""
         self._layout = layout
         self._in_keys = {} if layout.keys is None else layout.keys.types
@@ -304,7 +303,9 @@ class TopicSource:
     def _use_inferred(self) -> None:
         values = None if self.registered is None else self.registered.values()
         self.is_sample = self.is_sample and values is None  # a schema has all the columns
-        self._use(Layout(self._inference.values() if values is None else self._inference.of_schema(values)))
+        self._use(
+            TopicLayout(self._inference.values() if values is None else self._inference.of_schema(values))
+        )
 
     def widen(self, parts: Iterable[Columns]) -> bool:
         """Infer the schema from more records, and return whether the columns changed.
@@ -420,7 +421,7 @@ class TopicSource:
         provenance.announce(
             None
             if part.partition == NO_PARTITION
-            else provenance.Origin(
+            else provenance.BlockOrigin(
                 lambda: block, lambda index: (self.name, part.partition, part.offsets[index])
             )
         )
@@ -483,7 +484,7 @@ class TopicSource:
         if event_time is None:
             return app.stream(self.name)
         stream: Stream[Any, Any] = app.stream(self.name, timestamp=col[event_time.column.lower()])
-        assert isinstance(stream.node, Source)
+        assert isinstance(stream.node, SourceNode)
         stream.node.time_rule = self.time_rule(event_time)
         return stream
 
@@ -491,7 +492,7 @@ class TopicSource:
         """Return the rule that extracts the event time from raw records."""
         return ColumnTimeRule(event_time, partial(self._times, event_time))
 
-    def with_keys(self, keys: Keys) -> TopicSource:
+    def with_keys(self, keys: KeyLayout) -> TopicSource:
         """Return a copy for records whose keys have been converted to another format."""
         converted = copy(self)
         converted._use(replace(self._layout, keys=keys))

@@ -22,16 +22,16 @@ import msgspec
 from streamlog.client.cancellation import check_cancelled
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
-from streamlog.sql.columns.ordering import keys_of, ordered
+from streamlog.sql.columns.sort import keys_of, ordered
+from streamlog.sql.functions.accumulators import WithNulls
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
-from streamlog.sql.functions.folds import WithNulls
-from streamlog.sql.functions.functions import wrong_argument_count
+from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
 from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
 from streamlog.streams.rows.expressions import col
 
 
-class Part(msgspec.Struct):
+class WindowPartition(msgspec.Struct):
     """The rows of one window partition, in sort order."""
 
     arguments: list[list[Any]]
@@ -45,8 +45,8 @@ class Part(msgspec.Struct):
         return len(self.peers)
 
 
-def _shifted(sign: int) -> Callable[[Part], list[Any]]:
-    def shift(part: Part) -> list[Any]:
+def _shifted(sign: int) -> Callable[[WindowPartition], list[Any]]:
+    def shift(part: WindowPartition) -> list[Any]:
         values, count = part.arguments[0], len(part)
         by = sign * _integer(part.arguments[1][0]) if len(part.arguments) > 1 else sign
         others = part.arguments[2] if len(part.arguments) > 2 else [None] * count
@@ -62,12 +62,12 @@ def _integer(value: Any) -> int:
     return value
 
 
-def _dense_rank(part: Part) -> list[int]:
+def _dense_rank(part: WindowPartition) -> list[int]:
     places = {first: number for number, first in enumerate(dict.fromkeys(part.peers), 1)}
     return [places[first] for first in part.peers]
 
 
-def _ntile(part: Part) -> list[int]:
+def _ntile(part: WindowPartition) -> list[int]:
     groups = _integer(part.arguments[0][0])
     if groups < 1:
         raise ValueError(f"the number of groups must be at least 1, not {groups}")
@@ -79,7 +79,7 @@ def _ntile(part: Part) -> list[int]:
     ]
 
 
-FUNCTIONS: Final[dict[str, tuple[Callable[[Part], list[Any]], SqlType | None, int, int]]] = {
+FUNCTIONS: Final[dict[str, tuple[Callable[[WindowPartition], list[Any]], SqlType | None, int, int]]] = {
     "ROW_NUMBER": (lambda part: list(range(1, len(part) + 1)), BIGINT, 0, 0),
     "RANK": (lambda part: [first + 1 for first in part.peers], BIGINT, 0, 0),
     "DENSE_RANK": (_dense_rank, BIGINT, 0, 0),
@@ -139,7 +139,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]
         for place in range(1, len(rows)) if order else ():
             is_equal = all(column[rows[place]] == column[rows[place - 1]] for column in order)
             peers[place] = peers[place - 1] if is_equal else place
-        part = Part([[column[row] for row in rows] for column in arguments], peers)
+        part = WindowPartition([[column[row] for row in rows] for column in arguments], peers)
         if node.span is not None:
             part.order = [order[0][row] for row in rows]
         results = FUNCTIONS[node.name][0](part) if node.name in FUNCTIONS else _of_frames(node, part)
@@ -148,7 +148,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]
     return found
 
 
-def frames_of(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
+def frames_of(node: syntax.Over, part: WindowPartition) -> list[tuple[int, int]]:
     """Return the start and exclusive end of each row's frame."""
     count = len(part)
     if node.rows is not None:
@@ -167,7 +167,7 @@ def frames_of(node: syntax.Over, part: Part) -> list[tuple[int, int]]:
 
 
 def _ranges(
-    span: tuple[float | None, float | None], is_descending: bool, part: Part, ends: dict[int, int]
+    span: tuple[float | None, float | None], is_descending: bool, part: WindowPartition, ends: dict[int, int]
 ) -> list[tuple[int, int]]:
     """Return the frames of RANGE with offsets. An offset from NULL reaches only the other NULLs."""
     values = [_position(one) for one in part.order if one is not None]
@@ -201,7 +201,7 @@ def _type_of_column(column: Sequence[Any]) -> SqlType:
     return common(types) if len(types) == 1 or all(one.is_number for one in types) else UNKNOWN
 
 
-def _of_frames(node: syntax.Over, part: Part) -> list[Any]:
+def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
     frames = frames_of(node, part)
     if node.name in _ENDS:
         first, end = part.arguments[0], _ENDS[node.name]

@@ -9,14 +9,14 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.event_time import milliseconds
-from streamlog.sql.columns.ordering import keys_of
-from streamlog.sql.columns.plan import WINDOW_COLUMNS, Expressions, Table
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, QueryInput
+from streamlog.sql.columns.sort import keys_of
 from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import ANY, TIMESTAMP, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.windows import TimeWindows
 
 BOUNDS: Final = ("window_start", "window_end", "window_time")
@@ -26,7 +26,7 @@ _WINDOWED_ROWS_MAX: Final = 100_000
 """The number of pairs of a row and a window in one block."""
 
 
-def check_time(text: str, time: syntax.Expression, rows: Expressions) -> None:
+def check_time(text: str, time: syntax.Expression, rows: ExpressionEvaluator) -> None:
     """Raise SqlError unless an expression can be the time of a window."""
     type = rows.check(time).type
     if type.name not in _TIME_TYPES:
@@ -74,7 +74,9 @@ class WindowTable:
 
     named = None
 
-    def __init__(self, text: str, table: Table, window: syntax.Window, parameters: Sequence[Any]) -> None:
+    def __init__(
+        self, text: str, table: QueryInput, window: syntax.Window, parameters: Sequence[Any]
+    ) -> None:
         """Validate the call.
 
         Raises:
@@ -82,7 +84,7 @@ class WindowTable:
         """
         assert window.time is not None
         self._table, self._window, self._time = table, window, window.time
-        self._rows = Expressions(text, table.columns, parameters)
+        self._rows = ExpressionEvaluator(text, table.columns, parameters)
         check_time(text, window.time, self._rows)
         self._used = self._rows.used([window.time, *window.partition_by])
         own = {name: type for name, type in table.columns.items() if name.lower() not in BOUNDS}

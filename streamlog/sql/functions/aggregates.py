@@ -15,9 +15,9 @@ from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.sql.conversions import report_nulls
-from streamlog.sql.functions import folds
-from streamlog.sql.functions.functions import wrong_argument_count
+from streamlog.sql.functions import accumulators
 from streamlog.sql.functions.identity import unique
+from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.signatures import TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, STRING, UNKNOWN, SqlType
 from streamlog.sql.provenance import locate
@@ -118,7 +118,7 @@ def _numeric(
 
 
 def _of_distinct(make: Callable[..., Aggregate]) -> Callable[..., Aggregate]:
-    return lambda of: folds.OfDistinct(of, make(of))
+    return lambda of: accumulators.OfDistinct(of, make(of))
 
 
 def _extreme(make: Callable[..., Aggregate], for_doubles: Callable[..., Aggregate]) -> SqlAggregate:
@@ -130,7 +130,7 @@ def _extreme(make: Callable[..., Aggregate], for_doubles: Callable[..., Aggregat
 
 def _statistic(make: Callable[..., Aggregate], columns: int = 1) -> SqlAggregate:
     def for_tables(of: Any) -> Aggregate:
-        return folds.RetractableMoments(of, make(of))
+        return accumulators.RetractableMoments(of, make(of))
 
     return SqlAggregate(make, DOUBLE, columns=columns, takes_numbers=True, for_tables=for_tables)
 
@@ -163,7 +163,7 @@ def _sequence(
 
         def make(of: Any, *_: Any) -> Aggregate:
             if False in constants:
-                return folds.WithNulls(
+                return accumulators.WithNulls(
                     of, name, lambda values: keep(values, limit if is_list else 1), is_list
                 )
             return several(of, limit) if single is None or is_list else single(of)
@@ -190,7 +190,9 @@ def _top_rows(types: Sequence[SqlType], constants: Sequence[Any]) -> SqlAggregat
     fields = types[0].fields
     if not fields or fields[0][0] != "sort_col" or fields[0][1].name in ("STRUCT", "MAP"):
         return None
-    return SqlAggregate(lambda of, limit=1: folds.TopRows(of, limit, fields[0][1]), _list, [], constants=1)
+    return SqlAggregate(
+        lambda of, limit=1: accumulators.TopRows(of, limit, fields[0][1]), _list, [], constants=1
+    )
 
 
 _PART: Final[Any] = {
@@ -200,35 +202,37 @@ _PART: Final[Any] = {
     "example": "a fraction from 0 to 1, such as 0.95",
 }
 _BY: Final[Any] = {"constants": 1, "constant": lambda by: isinstance(by, str), "example": "a string"}
-_DISTINCT_DECIMALS: Final = SqlAggregate(folds.CountDistinctDecimals, BIGINT, 0)
+_DISTINCT_DECIMALS: Final = SqlAggregate(accumulators.CountDistinctDecimals, BIGINT, 0)
 COUNT_ROWS: Final = SqlAggregate(lambda of: count(), BIGINT, 0, columns=0)
 AGGREGATES: Final[dict[str, SqlAggregate]] = {
-    "COUNT": SqlAggregate(folds.CountValues, BIGINT, 0),
+    "COUNT": SqlAggregate(accumulators.CountValues, BIGINT, 0),
     "COUNT_IF": SqlAggregate(sum_, BIGINT, 0, takes_numbers=True),
-    "SUM": _numeric(sum_, folds.DecimalSum, _sum_type),
-    "AVG": _numeric(average, folds.DecimalAverage, DOUBLE),
-    "MIN": _extreme(min_, folds.DoubleMin),
-    "MAX": _extreme(max_, folds.DoubleMax),
+    "SUM": _numeric(sum_, accumulators.DecimalSum, _sum_type),
+    "AVG": _numeric(average, accumulators.DecimalAverage, DOUBLE),
+    "MIN": _extreme(min_, accumulators.DoubleMin),
+    "MAX": _extreme(max_, accumulators.DoubleMax),
     "COUNT_DISTINCT": SqlAggregate(
-        folds.CountDistinct,
+        accumulators.CountDistinct,
         BIGINT,
         0,
         variant=lambda types, _: _DISTINCT_DECIMALS if types[0].name == "DECIMAL" else None,
     ),
-    "SUM_DISTINCT": _numeric(_of_distinct(sum_), _of_distinct(folds.DecimalSum), _sum_type),
-    "AVG_DISTINCT": _numeric(_of_distinct(average), _of_distinct(folds.DecimalAverage), DOUBLE),
+    "SUM_DISTINCT": _numeric(_of_distinct(sum_), _of_distinct(accumulators.DecimalSum), _sum_type),
+    "AVG_DISTINCT": _numeric(_of_distinct(average), _of_distinct(accumulators.DecimalAverage), DOUBLE),
     "COLLECT_LIST": _sequence(
         "collect",
         None,
         collect,
         lambda values, limit: values[:limit],
-        lambda of, *_: folds.RetractableList(of),
+        lambda of, *_: accumulators.RetractableList(of),
     ),
-    "COLLECT_SET": _sequence("distinct", None, folds.Distinct, lambda values, limit: unique(values)[:limit]),
+    "COLLECT_SET": _sequence(
+        "distinct", None, accumulators.Distinct, lambda values, limit: unique(values)[:limit]
+    ),
     "EARLIEST_BY_OFFSET": _sequence("first", first, collect, lambda values, limit: values[:limit]),
-    "LATEST_BY_OFFSET": _sequence("last", last, folds.Latest, lambda values, limit: values[-limit:]),
+    "LATEST_BY_OFFSET": _sequence("last", last, accumulators.Latest, lambda values, limit: values[-limit:]),
     "TOPK": SqlAggregate(
-        lambda of, limit=1: folds.Top(of, limit, False),
+        lambda of, limit=1: accumulators.Top(of, limit, False),
         _list,
         [],
         constants=1,
@@ -236,24 +240,24 @@ AGGREGATES: Final[dict[str, SqlAggregate]] = {
         variant=_top_rows,
     ),
     "TOPKDISTINCT": SqlAggregate(
-        lambda of, limit=1: folds.Top(of, limit, True), _list, [], constants=1, compares=True
+        lambda of, limit=1: accumulators.Top(of, limit, True), _list, [], constants=1, compares=True
     ),
-    "HISTOGRAM": SqlAggregate(folds.Histogram, SqlType("MAP", BIGINT), {}),
-    "STDDEV_SAMP": _statistic(folds.Deviation),
-    "CORRELATION": _statistic(folds.Correlation, columns=2),
+    "HISTOGRAM": SqlAggregate(accumulators.Histogram, SqlType("MAP", BIGINT), {}),
+    "STDDEV_SAMP": _statistic(accumulators.Deviation),
+    "CORRELATION": _statistic(accumulators.Correlation, columns=2),
     # Aggregates from other SQL dialects.
-    "VARIANCE": _statistic(folds.Variance),
-    "MEDIAN": SqlAggregate(lambda of: folds.Percentile(of, 0.5), DOUBLE, takes_numbers=True),
-    "PERCENTILE": SqlAggregate(folds.Percentile, DOUBLE, takes_numbers=True, **_PART),
+    "VARIANCE": _statistic(accumulators.Variance),
+    "MEDIAN": SqlAggregate(lambda of: accumulators.Percentile(of, 0.5), DOUBLE, takes_numbers=True),
+    "PERCENTILE": SqlAggregate(accumulators.Percentile, DOUBLE, takes_numbers=True, **_PART),
     "PERCENTILE_DISC": SqlAggregate(
-        lambda of, part: folds.Percentile(of, part, True), first_type, compares=True, **_PART
+        lambda of, part: accumulators.Percentile(of, part, True), first_type, compares=True, **_PART
     ),
-    "MODE": SqlAggregate(folds.Mode, first_type),
-    "ARG_MAX": SqlAggregate(lambda of: folds.ValueAt(of, max), first_type, columns=2),
-    "ARG_MIN": SqlAggregate(lambda of: folds.ValueAt(of, min), first_type, columns=2),
-    "STRING_AGG": SqlAggregate(folds.JoinedStrings, STRING, **_BY),
+    "MODE": SqlAggregate(accumulators.Mode, first_type),
+    "ARG_MAX": SqlAggregate(lambda of: accumulators.ValueAt(of, max), first_type, columns=2),
+    "ARG_MIN": SqlAggregate(lambda of: accumulators.ValueAt(of, min), first_type, columns=2),
+    "STRING_AGG": SqlAggregate(accumulators.JoinedStrings, STRING, **_BY),
     "STRING_AGG_DISTINCT": SqlAggregate(
-        lambda of, by=",": folds.OfDistinct(of, folds.JoinedStrings(of, by)), STRING, **_BY
+        lambda of, by=",": accumulators.OfDistinct(of, accumulators.JoinedStrings(of, by)), STRING, **_BY
     ),
 }
 AGGREGATES.update({name: replace(about, name=name) for name, about in AGGREGATES.items()})

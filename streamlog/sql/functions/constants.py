@@ -8,8 +8,8 @@ from typing import Final
 
 from streamlog.sql.functions.binary import check_encoding
 from streamlog.sql.functions.date_patterns import check_pattern
-from streamlog.sql.functions.functions import PATTERN_FIRST, built_in_name
 from streamlog.sql.functions.json_functions import parse_path
+from streamlog.sql.functions.registry import PATTERN_FIRST, built_in_name
 from streamlog.sql.functions.regular_expressions import compile_pattern
 from streamlog.sql.functions.time_functions import TAKE_PATTERNS, TAKE_UNITS
 from streamlog.sql.functions.timestamps import unit_of

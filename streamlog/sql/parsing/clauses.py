@@ -8,7 +8,7 @@ from __future__ import annotations
 from streamlog.sql.functions.constants import IN_NEW_STATEMENTS, check_constants
 from streamlog.sql.functions.limits import WINDOWS_PER_RECORD_MAX
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import parts_of
+from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.syntax import (
     Call,
     CreateAs,
@@ -16,8 +16,8 @@ from streamlog.sql.syntax import (
     InsertQuery,
     Literal,
     Query,
-    Source,
     Statement,
+    TableReference,
     Window,
 )
 
@@ -80,7 +80,7 @@ def _check_continuous(text: str, query: Query, is_push: bool) -> None:
     a time, so they can be counted.
     """
     for part in parts_of(query):
-        if isinstance(part, Source) and part.is_topic:
+        if isinstance(part, TableReference) and part.is_topic:
             raise error_at(text, part.at, part.width, "TOPIC 'name' is allowed only in a pull query")
     names = [name.upper() for name, _ in query.counts]
     names += ["LIMIT"] * (query.limit is not None) + ["OFFSET"] * (query.offset > 0)

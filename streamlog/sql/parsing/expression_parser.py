@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final, NoReturn, TypeVar
 
 from streamlog.errors.wording import closest
-from streamlog.sql.lexer import Word, error_at, words_of
+from streamlog.sql.lexer import Token, error_at, words_of
 from streamlog.sql.parsing import phrases
 from streamlog.sql.syntax import (
     Between,
@@ -89,7 +89,7 @@ class ExpressionParser:
     # -- tokens ------------------------------------------------------------------------------------------
 
     @property
-    def _word(self) -> Word:
+    def _word(self) -> Token:
         return self._words[self._place]
 
     def _is(self, *wanted: str) -> bool:
@@ -192,7 +192,7 @@ class ExpressionParser:
                 raise error_at(self._text, word.at, word.width, message)
             left = self._infix(left, word)
 
-    def _infix(self, left: Expression, word: Word) -> Expression:
+    def _infix(self, left: Expression, word: Token) -> Expression:
         """Parse the infix or postfix operator `word` that follows `left`, with its remaining operands."""
         self._place += 1
         at, width, sign = word.at, word.width, word.upper
@@ -285,7 +285,7 @@ class ExpressionParser:
         """Return whether `(` follows the current token, or a later one. Keywords such as LEFT are also functions."""
         return self._words[min(self._place + ahead + 1, len(self._words) - 1)].upper == "("
 
-    def _begin_with_sign(self, word: Word) -> Expression:
+    def _begin_with_sign(self, word: Token) -> Expression:
         at, width = word.at, word.width
         if self._take("-", "+"):
             operand = self._expression(8)
@@ -319,7 +319,7 @@ class ExpressionParser:
         self._parameters += 1
         return Parameter(self._parameters - 1, at=word.at, width=word.width)
 
-    def _subquery(self, word: Word) -> Subquery:
+    def _subquery(self, word: Token) -> Subquery:
         """Parse a subquery whose opening parenthesis has already been consumed."""
         self._enter()
         query = self._query()
@@ -424,13 +424,13 @@ class ExpressionParser:
         raise NotImplementedError
 
 
-def _number(word: Word) -> Literal:
+def _number(word: Token) -> Literal:
     if word.text.isdecimal():
         return Literal(int(word.text), at=word.at, width=word.width)
     digits = "" if "e" in word.text.lower() else word.text
     return Literal(float(word.text), digits, at=word.at, width=word.width)
 
 
-def _nearest(word: Word, words: Sequence[str]) -> str:
+def _nearest(word: Token, words: Sequence[str]) -> str:
     near = closest(word.upper, words) if word.kind == "word" else None
     return f"; did you mean {near}?" if near and near != word.upper else ""

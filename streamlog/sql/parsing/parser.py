@@ -7,12 +7,12 @@ from functools import lru_cache
 from typing import Any, Final, NamedTuple
 
 from streamlog.sql.functions.types import NAMES, SYNONYMS
-from streamlog.sql.lexer import Word, error_at
+from streamlog.sql.lexer import Token, error_at
 from streamlog.sql.parsing import time_windows
 from streamlog.sql.parsing.clauses import check_clauses
 from streamlog.sql.parsing.expression_parser import RESERVED
 from streamlog.sql.parsing.query_parser import QueryParser
-from streamlog.sql.parsing.rewriting import has_counts, parts_of
+from streamlog.sql.parsing.tree_transforms import has_counts, parts_of
 from streamlog.sql.syntax import (
     Alter,
     Assert,
@@ -53,7 +53,7 @@ _UNSUPPORTED: Final = {
 }
 
 
-class Part(NamedTuple):
+class ScriptStatement(NamedTuple):
     """A single statement of a SQL script, with its text."""
 
     statement: Statement
@@ -84,7 +84,7 @@ def parse_type(text: str) -> Type:
     return _Parser(text).only_type()
 
 
-def parse_parts(text: str) -> list[Part]:
+def parse_parts(text: str) -> list[ScriptStatement]:
     """Parse newly submitted SQL, and return each statement with its own text.
 
     Unlike `parse`, this rejects clauses that have no effect. Results for short input are cached because
@@ -97,11 +97,11 @@ def parse_parts(text: str) -> list[Part]:
 
 
 @lru_cache(512)
-def _cached(text: str) -> tuple[Part, ...]:
+def _cached(text: str) -> tuple[ScriptStatement, ...]:
     return tuple(_checked(text))
 
 
-def _checked(text: str) -> list[Part]:
+def _checked(text: str) -> list[ScriptStatement]:
     parts = _Parser(text).parts()
     for part in parts:
         check_clauses(text, part.statement)
@@ -115,8 +115,8 @@ class _Parser(QueryParser):
             self._fail(["the end of the type"])
         return type
 
-    def parts(self) -> list[Part]:
-        found: list[Part] = []
+    def parts(self) -> list[ScriptStatement]:
+        found: list[ScriptStatement] = []
         while self._word.kind != "end":
             if self._take(";"):
                 continue
@@ -126,7 +126,9 @@ class _Parser(QueryParser):
             types = tuple(
                 one for one in parts_of(statement) if isinstance(one, Type) and one.name not in _TYPES
             )
-            found.append(Part(statement, self._text_from(begin), own, has_counts(statement), types))
+            found.append(
+                ScriptStatement(statement, self._text_from(begin), own, has_counts(statement), types)
+            )
             if self._word.kind != "end":
                 self._need(";")
         return found
@@ -148,7 +150,7 @@ class _Parser(QueryParser):
         self._place += 1
         return make(self, word)
 
-    def _text_from(self, word: Word) -> str:
+    def _text_from(self, word: Token) -> str:
         last = self._words[self._place - 1]
         return self._text[word.at : last.at + last.width]
 
@@ -160,7 +162,7 @@ class _Parser(QueryParser):
         self._need("EXISTS")
         return True
 
-    def _create(self, word: Word) -> Statement:
+    def _create(self, word: Token) -> Statement:
         self._reject_connectors()
         if self._take("TYPE"):
             return self._create_type(word)
@@ -225,14 +227,14 @@ class _Parser(QueryParser):
             message = "connectors are not managed in SQL; use `streamlog connect`"
             raise error_at(self._text, self._word.at, self._word.width, message)
 
-    def _create_type(self, word: Word) -> Statement:
+    def _create_type(self, word: Token) -> Statement:
         if_not_exists = self._exists(is_not=True)
         name = self._name("a type name")
         self._need("AS")
         begin, type = self._word, self._type()
         return CreateType(name, type, self._text_from(begin), if_not_exists, at=word.at, width=word.width)
 
-    def _alter(self, word: Word) -> Statement:
+    def _alter(self, word: Token) -> Statement:
         kind, name = self._need("STREAM", "TABLE"), self._name()
 
         def added() -> tuple[str, Type]:
@@ -244,7 +246,7 @@ class _Parser(QueryParser):
         columns, types = zip(*self._list(added), strict=True)
         return Alter(kind, name, columns, types, at=word.at, width=word.width)
 
-    def _assignment(self, word: Word) -> Statement:
+    def _assignment(self, word: Token) -> Statement:
         """Parse DEFINE, UNDEFINE, SET or UNSET."""
         is_variable, value = word.upper.endswith("DEFINE"), None
         name = self._name("a variable") if is_variable else self._string()
@@ -293,7 +295,7 @@ class _Parser(QueryParser):
 
         return self._list(option, ")")
 
-    def _insert(self, word: Word) -> Statement:
+    def _insert(self, word: Token) -> Statement:
         self._need("INTO")
         name = self._name("a stream or table")
         columns = self._list(lambda: self._name("a column"), ")") if self._take("(") else None
@@ -311,7 +313,7 @@ class _Parser(QueryParser):
 
         return InsertValues(name, columns, self._list(row), at=word.at, width=word.width)
 
-    def _drop(self, word: Word) -> Statement:
+    def _drop(self, word: Token) -> Statement:
         self._reject_connectors()
         kind = self._need("STREAM", "TABLE", "TYPE")
         if_exists = self._exists(is_not=False)
@@ -321,7 +323,7 @@ class _Parser(QueryParser):
         deletes_topic = self._take("DELETE") is not None and self._need("TOPIC") == "TOPIC"
         return Drop(kind, name, if_exists, deletes_topic, at=word.at, width=word.width)
 
-    def _show(self, word: Word) -> Statement:
+    def _show(self, word: Token) -> Statement:
         self._reject_connectors()
         not_extended = ("FUNCTIONS", "TYPES", "VARIABLES", "PROPERTIES")
         what = self._need("STREAMS", "TABLES", "TOPICS", "QUERIES", *not_extended, "ALL")
@@ -330,7 +332,7 @@ class _Parser(QueryParser):
         is_extended = what not in not_extended and self._take("EXTENDED") is not None
         return Show(what, is_extended, at=word.at, width=word.width)
 
-    def _describe(self, word: Word) -> Statement:
+    def _describe(self, word: Token) -> Statement:
         if self._take("FUNCTION"):
             name = self._take(*RESERVED) or self._name("a function")
             return Describe(name, True, at=word.at, width=word.width)
@@ -340,7 +342,7 @@ class _Parser(QueryParser):
             name, is_extended = self._topic_name("a stream, table or topic"), True
         return Describe(name, False, is_extended, at=word.at, width=word.width)
 
-    def _explain(self, word: Word) -> Statement:
+    def _explain(self, word: Token) -> Statement:
         begin = self._word
         if not self._is("SELECT", "WITH", "CREATE", "INSERT"):
             return Explain(None, self._topic_name("SELECT, or a query's name"), at=word.at, width=word.width)
@@ -352,7 +354,7 @@ class _Parser(QueryParser):
             raise error_at(self._text, begin.at, begin.width, "this statement has no query to explain")
         return Explain(statement, kind=kind, at=word.at, width=word.width)
 
-    def _print(self, word: Word) -> Statement:
+    def _print(self, word: Token) -> Statement:
         topic = self._string() if self._word.kind == "text" else self._topic_name("a topic")
         from_beginning = self._take("FROM") is not None and self._need("BEGINNING") == "BEGINNING"
         interval = self._count() if self._take("INTERVAL", "SAMPLE") else 1
@@ -361,13 +363,13 @@ class _Parser(QueryParser):
         counts = self._counts("LIMIT")
         return Print(topic, from_beginning, **counts, interval=interval, at=word.at, width=word.width)
 
-    def _control(self, word: Word) -> Statement:
+    def _control(self, word: Token) -> Statement:
         self._take("QUERY")
         name = None if self._take("ALL") else self._topic_name("a query's name, or ALL")
         options = self._options() if word.upper == "RESUME" and self._take("WITH") else ()
         return Control(word.upper, name, options, at=word.at, width=word.width)
 
-    def _assert(self, word: Word) -> Statement:
+    def _assert(self, word: Token) -> Statement:
         exists = not (self._take("NOT") and self._need("EXISTS"))
         kind = self._need("TOPIC", "STREAM", "TABLE", *(["VALUES", "NULL"] if exists else []))
         if kind == "NULL":
@@ -389,7 +391,7 @@ class _Parser(QueryParser):
                 fields["timeout_ms"] = self._duration_ms()
         return Assert(kind, name, exists, **fields, at=word.at, width=word.width)
 
-    _STATEMENTS: Final[dict[str, Callable[[_Parser, Word], Statement]]] = {
+    _STATEMENTS: Final[dict[str, Callable[[_Parser, Token], Statement]]] = {
         "CREATE": _create, "INSERT": _insert, "DROP": _drop, "SHOW": _show, "LIST": _show, "DESCRIBE": _describe,
         "DESC": _describe,
         "EXPLAIN": _explain, "PRINT": _print, "TERMINATE": _control, "PAUSE": _control, "RESUME": _control,

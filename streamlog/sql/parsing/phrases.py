@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from streamlog.sql.functions.time_functions import TAKE_UNITS
 from streamlog.sql.functions.timestamps import interval_of
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed
+from streamlog.sql.parsing.tree_transforms import changed
 from streamlog.sql.syntax import (
     Binary,
     Call,

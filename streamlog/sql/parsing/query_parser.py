@@ -8,10 +8,10 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
-from streamlog.sql.lexer import Word, error_at
+from streamlog.sql.lexer import Token, error_at
 from streamlog.sql.parsing import phrases, time_windows
 from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, ExpressionParser
-from streamlog.sql.parsing.rewriting import changed, parts_of
+from streamlog.sql.parsing.tree_transforms import changed, parts_of
 from streamlog.sql.syntax import (
     Expression,
     Join,
@@ -21,8 +21,8 @@ from streamlog.sql.syntax import (
     Over,
     Query,
     Selected,
-    Source,
     Star,
+    TableReference,
     Window,
 )
 
@@ -35,11 +35,11 @@ _OF_ROWS: Final = ("select", "source", "joins", "window", "where", "group_by", "
 """The clauses that are evaluated before DISTINCT."""
 
 
-def _united(begin: Word, one: Query, others: Sequence[tuple[str, Query]]) -> Query:
+def _united(begin: Token, one: Query, others: Sequence[tuple[str, Query]]) -> Query:
     """Combine queries with set operations into one query, positioned at the token `begin`."""
     place: dict[str, Any] = {"at": begin.at, "width": begin.width}
     everything = Selected(Star(**place), **place)
-    return Query((everything,), Source("", None, one, tuple(others), **place), **place)
+    return Query((everything,), TableReference("", None, one, tuple(others), **place), **place)
 
 
 class QueryParser(ExpressionParser):
@@ -99,7 +99,7 @@ class QueryParser(ExpressionParser):
         ):
             place: dict[str, Any] = {"at": query.at, "width": query.width}
             rows = {name: getattr(query, name) for name in _OF_ROWS}
-            source = Source("", None, Query(**rows, **place), **place)
+            source = TableReference("", None, Query(**rows, **place), **place)
             rows = dict.fromkeys(("window", "where", "having"), None) | {
                 "joins": (),
                 "group_by": (),
@@ -141,7 +141,7 @@ class QueryParser(ExpressionParser):
         if self._take("FROM"):
             source = self._source()
         elif self._ends_query() or self._is(*SET_OPERATORS, "WHERE", "ORDER", "LIMIT"):
-            source = Source("", at=begin.at, width=begin.width)  # A single row: SELECT NOW()
+            source = TableReference("", at=begin.at, width=begin.width)  # A single row: SELECT NOW()
         else:
             self._fail([",", "FROM"])
         joins = []
@@ -211,12 +211,12 @@ class QueryParser(ExpressionParser):
         query = self._subquery(word).query
         query = self._named[name.upper()] = self._with_columns(query, columns, word) if columns else query
         # Each reference is a copy of the query, so a chain of names can double in size at every step.
-        sources = (part for part in parts_of(query) if isinstance(part, Source))
+        sources = (part for part in parts_of(query) if isinstance(part, TableReference))
         if next(islice(sources, SOURCES_MAX, None), None) is not None:
             message = f"{name} expands to more than the limit of {SOURCES_MAX:,} sources"
             raise error_at(self._text, word.at, word.width, message)
 
-    def _with_columns(self, query: Query, columns: Sequence[str], word: Word) -> Query:
+    def _with_columns(self, query: Query, columns: Sequence[str], word: Token) -> Query:
         """Give the result columns of a query the names in a list such as that of `WITH name (a, b)`."""
         place: dict[str, Any] = {"at": word.at, "width": word.width}
         first = query.select[0]
@@ -234,7 +234,7 @@ class QueryParser(ExpressionParser):
             Selected(Name(str(one.alias), **place), name, **place)
             for one, name in zip(own, columns, strict=True)
         )
-        return Query(select, Source("", None, replace(query, select=tuple(own)), **place), **place)
+        return Query(select, TableReference("", None, replace(query, select=tuple(own)), **place), **place)
 
     def _selected(self) -> Selected:
         word, expression = self._word, self._expression()
@@ -251,7 +251,7 @@ class QueryParser(ExpressionParser):
     def _is_as_of(self) -> bool:
         return self._is("FOR") and self._words[self._place + 1].upper == "SYSTEM_TIME"
 
-    def _source(self) -> Source:
+    def _source(self) -> TableReference:
         is_function = self._is("TABLE", *time_windows.KINDS) and self._is_call()
         source = time_windows.window_table(self) if is_function else self._named_source()
         word, alias, as_of = self._word, self._alias(), None
@@ -265,17 +265,17 @@ class QueryParser(ExpressionParser):
             as_of = self._expression()
         return replace(source, alias=alias or self._alias(), as_of=as_of)
 
-    def _named_source(self) -> Source:
+    def _named_source(self) -> TableReference:
         """Parse a name or a subquery."""
         word = self._word
         if self._take("("):
-            return Source("", None, self._subquery(word).query, at=word.at, width=word.width)
+            return TableReference("", None, self._subquery(word).query, at=word.at, width=word.width)
         if self._is("TOPIC") and (text := self._words[self._place + 1]).kind == "text":
             self._place += 2
-            return Source(text.text, is_topic=True, at=text.at, width=text.width)
+            return TableReference(text.text, is_topic=True, at=text.at, width=text.width)
         name = self._topic_name("a stream, table or topic")
         width = self._words[self._place - 1].at + self._words[self._place - 1].width - word.at
-        return Source(name, None, self._named.get(name.upper()), at=word.at, width=width)
+        return TableReference(name, None, self._named.get(name.upper()), at=word.at, width=width)
 
     def _join(self) -> Join:
         word = self._word

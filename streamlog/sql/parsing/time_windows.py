@@ -1,6 +1,6 @@
 """Parse the windows and watermarks of standard and Flink SQL.
 
-FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), size))        `Source.windows`
+FROM TABLE(TUMBLE(TABLE t, DESCRIPTOR(ts), size))        `TableReference.windows`
 FROM TABLE(HOP(TABLE t, DESCRIPTOR(ts), advance, size))
 FROM TABLE(SESSION(TABLE t PARTITION BY k, DESCRIPTOR(ts), gap))
 GROUP BY k, TUMBLE(ts, size)                             `Query.window`, like the WINDOW clause
@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed, name_of, shape
-from streamlog.sql.syntax import Binary, Call, Expression, Literal, Name, Node, Query, Source, Window
+from streamlog.sql.parsing.tree_transforms import changed, name_of, shape
+from streamlog.sql.syntax import Binary, Call, Expression, Literal, Name, Node, Query, TableReference, Window
 
 if TYPE_CHECKING:
     from streamlog.sql.parsing.query_parser import QueryParser
@@ -33,7 +33,7 @@ _BOUNDS: Final = ("START", "END", "ROWTIME")
 _MS: Final = timedelta(milliseconds=1)
 
 
-def window_table(parser: QueryParser) -> Source:
+def window_table(parser: QueryParser) -> TableReference:
     """Parse a window table function, with or without the enclosing `TABLE(...)`."""
     is_enclosed = parser._take("TABLE") is not None and parser._need("(") == "("
     word = parser._word

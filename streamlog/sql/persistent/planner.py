@@ -18,21 +18,21 @@ from streamlog.sql.columns.rare_fields import with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
-from streamlog.sql.parsing.rewriting import parts_of
-from streamlog.sql.persistent import catalogue
-from streamlog.sql.persistent.catalogue import Catalogue, Entry, as_text, from_text
-from streamlog.sql.persistent.declarations import Declared
-from streamlog.sql.persistent.inputs import Side, Single, side_of
-from streamlog.sql.persistent.joins import Joined
-from streamlog.sql.persistent.nested_query import NestedQuery
-from streamlog.sql.persistent.persistent_query import PersistentQuery
+from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue import entries as catalogue
+from streamlog.sql.persistent.catalogue.declarations import Declaration
+from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
+from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, side_of
+from streamlog.sql.persistent.nested.query import NestedQuery
+from streamlog.sql.persistent.simple.joins import JoinedSources
+from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, with_semantics
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-Continuous = PersistentQuery | NestedQuery
+Continuous = SimpleQuery | NestedQuery
 
 
 class Planner:
@@ -50,7 +50,7 @@ class Planner:
             if name != catalogue.TOPIC and not name.endswith(("-changelog", "-repartition", "-stores"))
         ]
 
-    def source(self, text: str, source: syntax.Source) -> TopicSource:
+    def source(self, text: str, source: syntax.TableReference) -> TopicSource:
         """Resolve a source name, ignoring case.
 
         Raises:
@@ -58,12 +58,14 @@ class Planner:
         """
         return self._found(text, source)[1]
 
-    def table(self, text: str, source: syntax.Source) -> tuple[TopicSource, bool]:
+    def table(self, text: str, source: syntax.TableReference) -> tuple[TopicSource, bool]:
         """Resolve a source name like `source`, and also return whether it is a table."""
         known, found = self._found(text, source)
         return found, known is not None and known.kind == "TABLE"
 
-    def topic(self, name: str, known: Declared | None = None, before: Entry | None = None) -> TopicSource:
+    def topic(
+        self, name: str, known: Declaration | None = None, before: CatalogueEntry | None = None
+    ) -> TopicSource:
         """Return the source for a topic, given its exact name. `before` is the stored query that reads it."""
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
         remembered = None if before is None else before.found.get(name)
@@ -82,8 +84,8 @@ class Planner:
         )
 
     def _found(
-        self, text: str, source: syntax.Source, before: Entry | None = None
-    ) -> tuple[Declared | None, TopicSource]:
+        self, text: str, source: syntax.TableReference, before: CatalogueEntry | None = None
+    ) -> tuple[Declaration | None, TopicSource]:
         if source.is_topic:
             if source.name not in self._cluster.topics:
                 raise error_at(text, source.at, source.width, f"there is no topic {source.name!r}")
@@ -97,7 +99,7 @@ class Planner:
             raise self._unknown(text, source)
         return None, self.topic(name, before=before)
 
-    def _unknown(self, text: str, source: syntax.Source) -> SqlError:
+    def _unknown(self, text: str, source: syntax.TableReference) -> SqlError:
         declared = [one.name for one in self._catalogue.entries().values() if one.create]
         names = list(dict.fromkeys([*declared, *self.topics]))
         similar = closest(source.name.upper(), [one.upper() for one in names])
@@ -113,7 +115,7 @@ class Planner:
         text: str,
         query: syntax.Query,
         parameters: Sequence[Any],
-        before: Entry | None = None,
+        before: CatalogueEntry | None = None,
         kind: str | None = None,
     ) -> Continuous:
         """Plan and validate a query that runs continuously.
@@ -136,8 +138,8 @@ class Planner:
         # The first version accepted ORDER BY and ignored it.
         ignores_order = before is not None and before.semantics == FIRST_SEMANTICS and text == before.query
         is_nested = is_nested or (bool(query.order_by) and not ignores_order)
-        sides: list[Side] = []
-        by_name: dict[str, Side] = {}
+        sides: list[QuerySource] = []
+        by_name: dict[str, QuerySource] = {}
         for node in nodes:
             if not is_nested or node.name.upper() not in by_name:
                 sides.append(self._side(text, node, query, before))
@@ -167,30 +169,32 @@ class Planner:
         }
         return persistent
 
-    def _side(self, text: str, node: syntax.Source, query: syntax.Query, before: Entry | None) -> Side:
+    def _side(
+        self, text: str, node: syntax.TableReference, query: syntax.Query, before: CatalogueEntry | None
+    ) -> QuerySource:
         side, entry = side_of(node, *self._found(text, node, before), query), self._catalogue.find(node.name)
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
 
     def _flat(
-        self, text: str, query: syntax.Query, sides: Sequence[Side], parameters: Sequence[Any]
-    ) -> PersistentQuery | None:
+        self, text: str, query: syntax.Query, sides: Sequence[QuerySource], parameters: Sequence[Any]
+    ) -> SimpleQuery | None:
         """Plan a query without subqueries, or return None if it has a join that only `NestedQuery` can run."""
         tables = [side.source for side in sides]
         if tables[0].semantics != FIRST_SEMANTICS:
             query = with_precedence(query, [side.name for side in sides], tables)
         query = _with_grace(with_cell_text(query, tables, parameters), sides)
         if not query.joins:
-            return PersistentQuery(text, query, Single(sides[0]), parameters, tables[0].semantics)
+            return SimpleQuery(text, query, SingleSource(sides[0]), parameters, tables[0].semantics)
         try:
-            joined = Joined(text, query.joins, sides, parameters)
+            joined = JoinedSources(text, query.joins, sides, parameters)
             joined.flow(Streams(self._cluster, "check"), [], keeps=False)
         except SqlError:
             if tables[0].semantics != SEMANTICS:
                 raise
             return None
-        return PersistentQuery(text, query, joined, parameters, tables[0].semantics)
+        return SimpleQuery(text, query, joined, parameters, tables[0].semantics)
 
-    def query(self, entry: Entry) -> Continuous:
+    def query(self, entry: CatalogueEntry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.
 
         Raises:
@@ -199,13 +203,13 @@ class Planner:
         kind = self._target(entry).kind
         return self.persistent_query(entry.query or "", query_of(entry), entry.parameters, entry, kind)
 
-    def application(self, entry: Entry) -> Streams:
+    def application(self, entry: CatalogueEntry) -> Streams:
         """Build the application for the query of a catalogue entry."""
         return self.query(entry).application(
             self._cluster, entry.name, self._target(entry), inserts=entry.into is not None
         )
 
-    def reset(self, entry: Entry) -> None:
+    def reset(self, entry: CatalogueEntry) -> None:
         """Delete a query's state, even if its sources or the functions it calls no longer exist."""
         try:
             app = self.application(entry)
@@ -213,7 +217,7 @@ class Planner:
             app = Streams(self._cluster, entry.name)
         app.reset()
 
-    def _target(self, entry: Entry) -> Declared:
+    def _target(self, entry: CatalogueEntry) -> Declaration:
         """Return the stream or table that a query writes to."""
         target = entry if entry.into is None else self._catalogue.find(entry.into)
         assert target is not None
@@ -226,11 +230,11 @@ class Planner:
             return entry.declared.topic
         return spelled(name, self._cluster.topics) or name
 
-    def inputs(self, entry: Entry) -> list[str]:
+    def inputs(self, entry: CatalogueEntry) -> list[str]:
         """Return the topics that a query reads. Unlike planning the query, this needs none of its functions."""
         return list(dict.fromkeys(self._topic_of(source.name) for source in sources_of(query_of(entry))))
 
-    def output(self, entry: Entry) -> str:
+    def output(self, entry: CatalogueEntry) -> str:
         """Return the topic that a query writes."""
         return self._target(entry).topic
 
@@ -249,9 +253,9 @@ class Planner:
                     left += self.inputs(entry)
         return found
 
-    def feeding(self, names: Sequence[str]) -> list[Entry]:
+    def feeding(self, names: Sequence[str]) -> list[CatalogueEntry]:
         """Return the queries that feed the named streams or tables, upstream queries first."""
-        found: dict[str, Entry] = {}
+        found: dict[str, CatalogueEntry] = {}
         entries = [(key, entry) for key, entry in self._catalogue.entries().items() if entry.query]
 
         def visit(wanted: str, path: tuple[str, ...]) -> None:
@@ -266,7 +270,7 @@ class Planner:
         return list(found.values())
 
 
-def _with_grace(query: syntax.Query, sides: Sequence[Side]) -> syntax.Query:
+def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Query:
     """Give the window and joins of a flat query the grace period of the statement, or of its sources' watermarks."""
     delays = [side.grace_ms for side in sides if not side.is_table]
     grace_ms = query.grace_ms
@@ -279,7 +283,7 @@ def _with_grace(query: syntax.Query, sides: Sequence[Side]) -> syntax.Query:
     return replace(query, window=with_default(query.window), joins=tuple(map(with_default, query.joins)))
 
 
-def query_of(entry: Entry) -> syntax.Query:
+def query_of(entry: CatalogueEntry) -> syntax.Query:
     """Return the parsed query of a catalogue entry, which must have one."""
     return _parsed(entry.query or "")
 
@@ -297,17 +301,20 @@ def is_flat(query: syntax.Query) -> bool:
         return False
     return not any(
         isinstance(part, (syntax.Over, syntax.Subquery))
-        or (isinstance(part, syntax.Source) and (part.query or part.windows or part.as_of or not part.name))
+        or (
+            isinstance(part, syntax.TableReference)
+            and (part.query or part.windows or part.as_of or not part.name)
+        )
         for part in parts_of(query)
     )
 
 
-def sources_of(query: syntax.Query) -> list[syntax.Source]:
+def sources_of(query: syntax.Query) -> list[syntax.TableReference]:
     """Return the streams, tables and topics that a query and its subqueries name, in order."""
     return [
         part
         for part in parts_of(query)
-        if isinstance(part, syntax.Source) and part.name and part.query is None
+        if isinstance(part, syntax.TableReference) and part.name and part.query is None
     ]
 
 

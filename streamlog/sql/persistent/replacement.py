@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.nested_query import NestedQuery
-from streamlog.streams.running.running import topics_read
+from streamlog.sql.persistent.nested.query import NestedQuery
+from streamlog.streams.running.main_loop import topics_read
 from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue import Entry
+    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
 
 def check_upgrade(
-    context: Context, text: str, statement: syntax.CreateAs, before: Entry, after: Entry
+    context: Context, text: str, statement: syntax.CreateAs, before: CatalogueEntry, after: CatalogueEntry
 ) -> None:
     """Raise SqlError, suggesting an alternative, if the query of `after` cannot replace that of `before`."""
 

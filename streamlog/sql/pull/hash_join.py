@@ -18,11 +18,11 @@ import msgspec
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import provenance
-from streamlog.sql.columns.ordering import GroupKeys, representatives
+from streamlog.sql.columns.sort import GroupKeys, representatives
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import are_several
 from streamlog.sql.functions.timestamps import to_timestamp
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.batch import has_none
 
 SMALL_ROWS: Final = 100_000
 PAIRS_MAX: Final = 100_000
@@ -30,7 +30,7 @@ PAIRS_MAX: Final = 100_000
 Blocks = Iterator[tuple[int, Block]]
 
 
-class Input(msgspec.Struct):
+class HashJoinInput(msgspec.Struct):
     """One side of a join."""
 
     blocks: Blocks
@@ -42,7 +42,7 @@ class Input(msgspec.Struct):
     """Whether rows without a match are in the result."""
 
 
-class Residual(msgspec.Struct):
+class ResidualCondition(msgspec.Struct):
     """The part of a join condition that is evaluated for each pair of rows with equal keys."""
 
     names: Sequence[str]
@@ -50,7 +50,11 @@ class Residual(msgspec.Struct):
 
 
 def hash_join(
-    left: Input, right: Input, residual: Residual | None, names: Sequence[str], keeps_order: bool
+    left: HashJoinInput,
+    right: HashJoinInput,
+    residual: ResidualCondition | None,
+    names: Sequence[str],
+    keeps_order: bool,
 ) -> Blocks:
     """Yield the named columns of the joined rows. `keeps_order` holds the right side regardless of its size."""
     held, streamed = (right, left) if keeps_order else _smaller_first(left, right)
@@ -83,7 +87,7 @@ def hash_join(
         yield len(partners), _joined(names, nulls, range(len(partners)), columns, partners)
 
 
-def _smaller_first(left: Input, right: Input) -> tuple[Input, Input]:
+def _smaller_first(left: HashJoinInput, right: HashJoinInput) -> tuple[HashJoinInput, HashJoinInput]:
     """Read from both sides until one ends. Return that side and the other, each with all its blocks."""
     sides, counts = (left, right), [0, 0]
     buffers: tuple[deque[tuple[int, Block]], ...] = (deque(), deque())

@@ -1,4 +1,4 @@
-"""Plan the joins of a pull query. See `persistent/joins.py` for joins in persistent and push queries.
+"""Plan the joins of a pull query. See `persistent/` for joins in persistent and push queries.
 
     first source --ON--> second source --ON--> third source ...
 
@@ -18,22 +18,22 @@ import msgspec
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
-from streamlog.sql.columns.plan import Expressions, Named, Table, filtered, is_repeatable
+from streamlog.sql.columns.plan import ExpressionEvaluator, Named, QueryInput, filtered, is_repeatable
 from streamlog.sql.columns.ranges import Ranges, Seekable
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import conditions_of
-from streamlog.sql.pull.hash_join import Blocks, Input, Residual, hash_join
+from streamlog.sql.parsing.tree_transforms import conditions_of
+from streamlog.sql.pull.hash_join import Blocks, HashJoinInput, ResidualCondition, hash_join
 
 
-class Side(msgspec.Struct):
+class JoinSource(msgspec.Struct):
     """One source of a join."""
 
     name: str
     """The name or alias that the query uses."""
-    table: Table
+    table: QueryInput
 
 
 class _Condition(msgspec.Struct):
@@ -52,7 +52,7 @@ class JoinedRows:
         self,
         text: str,
         joins: Sequence[syntax.Join],
-        sides: Sequence[Side],
+        sides: Sequence[JoinSource],
         parameters: Sequence[Any],
         where: syntax.Expression | None,
         keeps_order: bool,
@@ -85,7 +85,9 @@ class JoinedRows:
             for name in side.table.columns
         }
         self._of = [
-            Expressions(self._text, self._up_to(number), self._parameters, named=self._names_up_to(number))
+            ExpressionEvaluator(
+                self._text, self._up_to(number), self._parameters, named=self._names_up_to(number)
+            )
             for number in range(len(sides))
         ]
         self._on = [self._condition(number, join) for number, join in enumerate(self._joins, 1)]
@@ -182,7 +184,9 @@ class JoinedRows:
         if not number:
             return self._side(0, names)
         kind, on, rows = self._joins[number - 1].kind, self._on[number - 1], self._of[number]
-        residual = None if on.rest is None else Residual(rows.used([on.rest]), partial(rows.mask, on.rest))
+        residual = (
+            None if on.rest is None else ResidualCondition(rows.used([on.rest]), partial(rows.mask, on.rest))
+        )
         needed = dict.fromkeys(
             [*names, *rows.used([*on.left, *on.right]), *(residual.names if residual else ())]
         )
@@ -194,8 +198,8 @@ class JoinedRows:
         ]
         left_keys, right_keys = (partial(_keys, rows, side, are_times) for side in (on.left, on.right))
         return hash_join(
-            Input(self._joined(number - 1, left), left, left_keys, kind in ("LEFT", "FULL")),
-            Input(self._side(number, right), right, right_keys, kind in ("RIGHT", "FULL")),
+            HashJoinInput(self._joined(number - 1, left), left, left_keys, kind in ("LEFT", "FULL")),
+            HashJoinInput(self._side(number, right), right, right_keys, kind in ("RIGHT", "FULL")),
             residual,
             names,
             self._keeps_order,
@@ -221,7 +225,7 @@ class JoinedRows:
 class _Qualified:
     """A source whose column names are prefixed with its number in the join."""
 
-    def __init__(self, number: int, table: Table) -> None:
+    def __init__(self, number: int, table: QueryInput) -> None:
         self._prefix, self._table = f"{number}.", table
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Blocks:
@@ -235,7 +239,7 @@ def _number_of(name: str) -> int:
 
 
 def _keys(
-    rows: Expressions,
+    rows: ExpressionEvaluator,
     expressions: Sequence[syntax.Expression],
     are_times: Sequence[bool],
     block: Block,

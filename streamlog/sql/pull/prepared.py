@@ -12,12 +12,12 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.compiler import Values
-from streamlog.sql.functions.functions import FUNCTIONS, Function
-from streamlog.sql.parsing.rewriting import parts_of
-from streamlog.sql.persistent.catalogue import Entry
-from streamlog.sql.pull.materialised import Materialised
-from streamlog.sql.pull.pull_query import Answer, PullQuery
+from streamlog.sql.columns.scope import ParameterValues
+from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
+from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.pull.materialized_tables import MaterializedTable
+from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.sources import ask, depends
 
 if TYPE_CHECKING:
@@ -30,21 +30,21 @@ class _Ready(msgspec.Struct):
     """A compiled query and the information needed to check that it is still valid."""
 
     question: PullQuery
-    table: Materialised
+    table: MaterializedTable
     catalogue_end: int
-    entries: list[Entry]
+    entries: list[CatalogueEntry]
     """The persistent queries that feed the table."""
-    functions: dict[str, Function | None]
+    functions: dict[str, ScalarFunction | None]
 
 
-class Prepared:
+class PreparedQueries:
     """A cache of recently executed pull queries."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._kept: dict[Any, _Ready] = {}
 
-    def ask(self, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Answer:
+    def ask(self, text: str, query: syntax.Query, parameters: Sequence[Any]) -> ColumnarResult:
         """Execute a pull query, reusing its compiled form if possible.
 
         Raises:
@@ -53,7 +53,7 @@ class Prepared:
         kind = (text, query.at, query.limit, query.offset, *map(type, parameters))
         ready = self._kept.pop(kind, None)  # Remove it while in use so that no other thread shares it.
         if ready is None or not self._is_right(ready):
-            ready = self._made_ready(text, query, Values(parameters))
+            ready = self._made_ready(text, query, ParameterValues(parameters))
         if ready is None:
             return ask(self._context, text, query, parameters)
         self._context.catch_up_queries(ready.entries)
@@ -69,7 +69,7 @@ class Prepared:
         is_same = ready.catalogue_end == self._context.catalogue.end
         return is_same and all(FUNCTIONS.get(name) is one for name, one in ready.functions.items())
 
-    def _made_ready(self, text: str, query: syntax.Query, parameters: Values) -> _Ready | None:
+    def _made_ready(self, text: str, query: syntax.Query, parameters: ParameterValues) -> _Ready | None:
         """Compile a query for reuse, or return None if it cannot be cached."""
         context, name = self._context, query.source.name
         source = query.source

@@ -19,24 +19,24 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import provenance, syntax
-from streamlog.sql.columns.ordering import GroupKeys, ordered
 from streamlog.sql.columns.plan import (
     Plan,
-    Table,
+    QueryInput,
     chosen_rows,
     is_predicate,
     is_repeatable,
 )
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
+from streamlog.sql.columns.sort import GroupKeys, ordered
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
 from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed, conditions_of, parts_of
-from streamlog.sql.persistent.explode import exploded
-from streamlog.sql.pull.grouping import grouped
+from streamlog.sql.parsing.tree_transforms import changed, conditions_of, parts_of
+from streamlog.sql.persistent.common.explode import exploded
+from streamlog.sql.pull.group_by import grouped
 from streamlog.sql.pull.top_rows import TopRows
 
 Chunk = tuple[int, list[Sequence[Any]]]
@@ -45,7 +45,7 @@ _EXPLODED_ROWS: Final = 256
 """The number of input rows that are exploded at a time. Each can become many rows."""
 
 
-class Answer(msgspec.Struct):
+class ColumnarResult(msgspec.Struct):
     """The result of a query, stored by column."""
 
     names: list[str]
@@ -58,8 +58,8 @@ class Answer(msgspec.Struct):
 
 
 def answer(
-    text: str, query: syntax.Query, table: Table, parameters: Sequence[Any], time: syntax.Expression
-) -> Answer:
+    text: str, query: syntax.Query, table: QueryInput, parameters: Sequence[Any], time: syntax.Expression
+) -> ColumnarResult:
     """Plan and execute a pull query. The arguments are those of `PullQuery`.
 
     Raises:
@@ -80,7 +80,7 @@ class PullQuery:
         self,
         text: str,
         query: syntax.Query,
-        table: Table,
+        table: QueryInput,
         parameters: Sequence[Any],
         time: syntax.Expression,
     ) -> None:
@@ -190,10 +190,10 @@ class PullQuery:
             if isinstance(expression, syntax.Name) and isinstance(self._table, Seekable):
                 self._table.restrict({plan.rows.used([expression])[0]: some})
 
-    def answer(self) -> Answer:
+    def answer(self) -> ColumnarResult:
         """Execute the query against the current data."""
         positions = range(len(self.names))
-        return Answer(self.names, self.types, concatenated(self.chunks(positions), len(positions))[1])
+        return ColumnarResult(self.names, self.types, concatenated(self.chunks(positions), len(positions))[1])
 
     def chunks(self, positions: Sequence[int]) -> Iterator[Chunk]:
         """Execute the query, and yield the result columns at the given positions."""

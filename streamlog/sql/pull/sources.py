@@ -17,21 +17,21 @@ import msgspec
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
-from streamlog.sql.columns.membership import InSet, Members
-from streamlog.sql.columns.plan import Table
+from streamlog.sql.columns.membership import InSet, InValues
+from streamlog.sql.columns.plan import QueryInput
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import NewFields, find_unknown_column
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import Block, TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
+from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
 from streamlog.sql.functions.types import UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.rewriting import changed, name_of, parts_of, shape
-from streamlog.sql.pull.joins import JoinedRows, Side
-from streamlog.sql.pull.materialised import Materialised
-from streamlog.sql.pull.pull_query import Answer, PullQuery
+from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of, shape
+from streamlog.sql.pull.joins import JoinedRows, JoinSource
+from streamlog.sql.pull.materialized_tables import MaterializedTable
+from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.subqueries import SingleRow, Subquery
 
 if TYPE_CHECKING:
@@ -46,7 +46,7 @@ _UNORDERED: Final = (
 """Aggregates whose result does not depend on the order of the rows."""
 
 
-def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Answer:
+def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> ColumnarResult:
     """Resolve the sources of a pull query and execute it.
 
     Raises:
@@ -97,9 +97,9 @@ class _Statement:
 
     def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> None:
         self._context, self._text, self._query, self._parameters = context, text, query, parameters
-        self._sources: dict[tuple[str, bool], tuple[TopicSource | Materialised, bool]] = {}
+        self._sources: dict[tuple[str, bool], tuple[TopicSource | MaterializedTable, bool]] = {}
         self._new_fields: list[NewFields] = []
-        self._members: dict[Any, Members] = {}
+        self._members: dict[Any, InValues] = {}
         self._now: dict[str, Any] = {}
         self._is_dry_run = False
         """Whether the statement is only being checked, with the types of sampled columns unknown."""
@@ -171,14 +171,14 @@ class _Statement:
             time = query.window.time
         table = tables[0][0]
         if query.joins:
-            sides = [Side(name, table) for name, (table, _) in zip(names, tables, strict=True)]
+            sides = [JoinSource(name, table) for name, (table, _) in zip(names, tables, strict=True)]
             keeps_order = _depends_on_order(self._query)
             table = JoinedRows(text, query.joins, sides, parameters, query.where, keeps_order)
-        elif isinstance(table, Materialised):
+        elif isinstance(table, MaterializedTable):
             table = table.narrowed(query.where, parameters)
         return PullQuery(text, query, table, parameters, time)
 
-    def _table(self, source: syntax.Source) -> tuple[Table, bool]:
+    def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
         """Return the rows of a source, and whether it is a table with one row per key."""
         if source.query is not None:
             return self._subquery(source.query, source.united), False
@@ -194,7 +194,7 @@ class _Statement:
                 context.planner.table(self._text, source) if stored is None else (stored, True)
             )
         table, is_table = self._sources[key]
-        if isinstance(table, Materialised):
+        if isinstance(table, MaterializedTable):
             return table, is_table
         if not table.is_sample or not table.inferred_fields:
             return Scan(table), is_table
@@ -239,7 +239,7 @@ class _Statement:
         if isinstance(node, syntax.In) and node.values and isinstance(node.values[0], syntax.Subquery):
             key = shape(node.values[0])  # GROUP BY can repeat a selected expression, and both must be equal.
             if key not in self._members:
-                self._members[key] = Members(self._column(node.values[0]))
+                self._members[key] = InValues(self._column(node.values[0]))
             members = self._members[key]
             return InSet(changed(node.operand, self._value), members, node.is_not, at=at, width=width)
         if isinstance(node, syntax.Subquery):

@@ -11,8 +11,8 @@ from functools import reduce
 from itertools import chain
 from typing import Any, Final
 
-from streamlog.sql.columns.ordering import keys_of
 from streamlog.sql.columns.ranges import Ranges
+from streamlog.sql.columns.sort import keys_of
 from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.types import SqlType, wider
 from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated

@@ -11,7 +11,7 @@ from itertools import compress
 from typing import Any
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.ordering import ordered, representatives
+from streamlog.sql.columns.sort import ordered, representatives
 
 
 class TopRows:

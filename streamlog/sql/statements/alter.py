@@ -10,16 +10,16 @@ from msgspec.structs import replace
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at, words_of
-from streamlog.sql.parsing.parser import Part, parse
-from streamlog.sql.persistent.declaration_checks import check_options
-from streamlog.sql.persistent.declarations import declared
+from streamlog.sql.parsing.parser import ScriptStatement, parse
+from streamlog.sql.persistent.catalogue.declaration_checks import check_options
+from streamlog.sql.persistent.catalogue.declarations import declared
 from streamlog.sql.statements.definitions import done, find_declared
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
-def alter(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def alter(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute ALTER ... ADD COLUMN. Existing queries keep their result columns."""
     statement = part.statement
     assert isinstance(statement, syntax.Alter)

@@ -19,11 +19,11 @@ from streamlog.sql.columns.compiler import value_of
 from streamlog.sql.functions.operators import distinct
 from streamlog.sql.functions.types import cast
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.parser import Part
-from streamlog.sql.persistent import declarations
-from streamlog.sql.persistent.declarations import Declared
+from streamlog.sql.parsing.parser import ScriptStatement
+from streamlog.sql.persistent.catalogue import declarations
+from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.planner import spelled
-from streamlog.sql.persistent.query_group import polling
+from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.sql.statements.definitions import done, find_declared
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ Position = tuple[int, int, int]
 """The timestamp, partition and offset of a record. Records are asserted in this order."""
 
 
-class Asserted:
+class AssertedOffsets:
     """The records that ASSERT VALUES has checked, by topic ID so that a recreated topic starts over."""
 
     def __init__(self) -> None:
@@ -50,7 +50,7 @@ class Asserted:
         return number
 
 
-def assert_it(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def assert_it(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute an ASSERT statement.
 
     Raises:
@@ -96,12 +96,12 @@ def _difference(context: Context, text: str, statement: syntax.Assert) -> str | 
     return None
 
 
-def _schema(declared: Declared) -> str:
+def _schema(declared: Declaration) -> str:
     keys = declared.keys.names
     return ", ".join(f"{name} {type}{' KEY' * (name in keys)}" for name, type in declared.types.items())
 
 
-def _properties(context: Context, topic: str, declared: Declared | None) -> dict[str, Any]:
+def _properties(context: Context, topic: str, declared: Declaration | None) -> dict[str, Any]:
     """Return the properties that a WITH clause can assert."""
     stored = context.cluster.topic(topic)
     properties: dict[str, Any] = {"partitions": len(stored), "replicas": stored.replication_factor}

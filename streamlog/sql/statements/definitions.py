@@ -14,18 +14,18 @@ from streamlog.errors import SqlError, TopicAlreadyExistsError
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, PRECISION_MAX, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.parser import Part, parse
-from streamlog.sql.parsing.rewriting import parts_of
-from streamlog.sql.persistent.bad_records import split_policy
-from streamlog.sql.persistent.catalogue import Entry, create_text, declared_in
-from streamlog.sql.persistent.declaration_checks import check_options, event_time_error
-from streamlog.sql.persistent.declarations import Declared, declared
-from streamlog.sql.persistent.nested_query import NestedQuery
-from streamlog.sql.persistent.options import OF_KEYS, options_of
-from streamlog.sql.persistent.persistent_query import PersistentQuery
+from streamlog.sql.parsing.parser import ScriptStatement, parse
+from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
+from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
+from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of
+from streamlog.sql.persistent.common.star_expansion import expanded
+from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, query_of, sources_of, spelled
 from streamlog.sql.persistent.replacement import check_upgrade
-from streamlog.sql.persistent.stars import expanded
+from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import SEMANTICS
 from streamlog.sql.statements.schema_columns import exact_columns, register_schemas, with_schema_columns
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
-def create(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def create(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute CREATE STREAM or CREATE TABLE over a topic."""
     made = part.statement
     assert isinstance(made, syntax.Create)
@@ -58,11 +58,11 @@ def create(context: Context, text: str, part: Part, parameters: Sequence[Any]) -
         known = declared_in(written, semantics)
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
-    context.catalogue.put(made.name, Entry(written, semantics=semantics))
+    context.catalogue.put(made.name, CatalogueEntry(written, semantics=semantics))
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 
-def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def create_as(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute CREATE STREAM or CREATE TABLE ... AS SELECT and start its persistent query."""
     made = part.statement
     assert isinstance(made, syntax.CreateAs)
@@ -100,7 +100,9 @@ def create_as(context: Context, text: str, part: Part, parameters: Sequence[Any]
     check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
     query_text = expanded(made.text, persistent.expansions)
-    entry = Entry(written, query_text, values, persistent.found, name=name, semantics=persistent.semantics)
+    entry = CatalogueEntry(
+        written, query_text, values, persistent.found, name=name, semantics=persistent.semantics
+    )
     context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
@@ -141,7 +143,7 @@ def _declare_keys(
 ) -> list[str]:
     """Return the key columns of a query's result, and add the options that describe its keys."""
     is_strict = options.get("key_in_value") is False
-    if isinstance(persistent, PersistentQuery):
+    if isinstance(persistent, SimpleQuery):
         if (window := persistent.query.window) is not None:
             options["window_type"] = window.kind
             if window.kind != "SESSION":
@@ -175,7 +177,7 @@ def _as_before(columns: dict[str, SqlType], declared: Mapping[str, SqlType]) -> 
     return {name: kept(known.get(name.upper()), type) for name, type in columns.items()}
 
 
-def _check_inferred_time(context: Context, text: str, node: syntax.Node, known: Declared) -> None:
+def _check_inferred_time(context: Context, text: str, node: syntax.Node, known: Declaration) -> None:
     """Raise SqlError if a stream without a column list names a timestamp column that its records lack."""
     if known.event_time is None or known.columns is not None or known.topic not in context.cluster.topics:
         return
@@ -184,7 +186,7 @@ def _check_inferred_time(context: Context, text: str, node: syntax.Node, known: 
         raise error_at(text, node.at, node.width, message)
 
 
-def drop(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def drop(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute DROP STREAM or DROP TABLE, terminating the query that fills it."""
     made = part.statement
     assert isinstance(made, syntax.Drop)
@@ -221,7 +223,7 @@ def done(message: str) -> Rows:
     return Rows([], [], message)
 
 
-def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> Declared:
+def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> Declaration:
     """Return the declaration of the named stream or table.
 
     Raises:
@@ -233,7 +235,7 @@ def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> 
     return entry.declared.bound(context.cluster)
 
 
-def find_written(context: Context, text: str, node: syntax.Node, name: str) -> Declared:
+def find_written(context: Context, text: str, node: syntax.Node, name: str) -> Declaration:
     """Return the declaration of the target of an INSERT.
 
     Raises:
@@ -279,7 +281,7 @@ def _make_topic(
     context: Context,
     text: str,
     node: syntax.Node,
-    known: Declared,
+    known: Declaration,
     partitions: int,
     inputs: Sequence[str] = (),
 ) -> None:
@@ -315,7 +317,7 @@ def _make_topic(
             _check_topic(context, text, node, known)
 
 
-def _check_topic(context: Context, text: str, node: syntax.Node, known: Declared) -> None:
+def _check_topic(context: Context, text: str, node: syntax.Node, known: Declaration) -> None:
     """Raise SqlError if an existing topic differs from the statement."""
     topic = context.cluster.topic(known.topic)
     has_config = known.retention_ms is not None or known.cleanup_policy is not None

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
-from streamlog.sql.columns.decoding import from_number
+from streamlog.sql.formats.column_decoders import from_number
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, loses_values
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.parser import Part, parse
-from streamlog.sql.persistent.bad_records import split_policy
-from streamlog.sql.persistent.catalogue import Entry
-from streamlog.sql.persistent.persistent_query import PersistentQuery
+from streamlog.sql.parsing.parser import ScriptStatement, parse
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.planner import spelled
-from streamlog.sql.persistent.stars import expanded
+from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.statements.definitions import done, find_written, refuse_loop
 from streamlog.sql.statements.queries import insert_query_name
 
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
-def insert_values(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def insert_values(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     made = part.statement
     assert isinstance(made, syntax.InsertValues)
     target = find_written(context, text, made, made.name)
@@ -82,7 +82,7 @@ def _time_ms(value: Any) -> int | None:
     return None if moment is None else to_ms(moment)
 
 
-def insert_query(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def insert_query(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute INSERT INTO ... SELECT, starting a persistent query that fills an existing stream or table."""
     made = part.statement
     assert isinstance(made, syntax.InsertQuery)
@@ -92,7 +92,7 @@ def insert_query(context: Context, text: str, part: Part, parameters: Sequence[A
     assert isinstance(query, syntax.Query)
     persistent = context.planner.persistent_query(made.text, query, values, kind=target.kind)
     wanted = len(target.order)
-    is_grouped = isinstance(persistent, PersistentQuery) and persistent.plan.is_grouped
+    is_grouped = isinstance(persistent, SimpleQuery) and persistent.plan.is_grouped
     if len(persistent.columns) != wanted or is_grouped:
         message = (
             f"{made.name} takes {wanted} columns from a query without GROUP BY, not {len(persistent.columns)}"
@@ -115,7 +115,7 @@ def insert_query(context: Context, text: str, part: Part, parameters: Sequence[A
     policy, options = split_policy(text, made, made.options)
     name = insert_query_name(context, text, made, options)
     query_text = expanded(made.text, persistent.expansions)
-    entry = Entry(
+    entry = CatalogueEntry(
         None,
         query_text,
         values,

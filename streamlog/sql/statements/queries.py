@@ -13,10 +13,10 @@ from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.parser import Part
-from streamlog.sql.persistent.bad_records import OPTIONS, split_policy
-from streamlog.sql.persistent.catalogue import Entry, create_text, declared_in
+from streamlog.sql.parsing.parser import ScriptStatement
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _DONE = {"PAUSE": "paused", "RESUME": "resumed", "TERMINATE": "terminated"}
 
 
-def control(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def control(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute PAUSE, RESUME or TERMINATE for one query or for ALL, in every process of the cluster."""
     statement = part.statement
     assert isinstance(statement, syntax.Control)
@@ -46,7 +46,7 @@ def control(context: Context, text: str, part: Part, parameters: Sequence[Any]) 
     return done(f"{_DONE[statement.what]} {names}")
 
 
-def _resume(context: Context, text: str, statement: syntax.Control, entry: Entry) -> None:
+def _resume(context: Context, text: str, statement: syntax.Control, entry: CatalogueEntry) -> None:
     """Restart a query in the processes that ran it before, and start it in this one."""
     policy, others = split_policy(text, statement, statement.options)
     if others:
@@ -94,7 +94,7 @@ def _unknown_option(text: str, node: syntax.Node, option: str, allowed: Sequence
     return error_at(text, node.at, node.width, f"unknown option {option!r}; expected {', '.join(allowed)}")
 
 
-def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Entry:
+def find_query(context: Context, text: str, node: syntax.Node, name: str) -> CatalogueEntry:
     """Return the catalogue entry of a persistent query.
 
     Raises:
@@ -107,7 +107,7 @@ def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Ent
     return entry
 
 
-def explain(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def explain(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning."""
     statement = part.statement
     assert isinstance(statement, syntax.Explain)

@@ -15,9 +15,9 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at, words_of
 from streamlog.sql.parsing.parser import parse
-from streamlog.sql.persistent.catalogue import quoted, type_text
-from streamlog.sql.persistent.declarations import Declared
-from streamlog.sql.persistent.options import SCHEMA_TYPES, options_of
+from streamlog.sql.persistent.catalogue.declarations import Declaration
+from streamlog.sql.persistent.catalogue.entries import quoted, type_text
+from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, options_of
 from streamlog.sql.persistent.planner import spelled
 
 if TYPE_CHECKING:
@@ -70,7 +70,7 @@ def _columns(
 ) -> dict[str, SqlType] | None:
     from streamlog.schemas.registry import registry_of
     from streamlog.schemas.tables import TopicSchema
-    from streamlog.sql.columns.schema_values import columns_of, type_of_shape
+    from streamlog.sql.formats.schema_values import columns_of, type_of_shape
 
     sample = (
         context.planner.topic(topic).registered
@@ -106,7 +106,7 @@ def exact_columns(columns: dict[str, SqlType], options: Mapping[str, Any]) -> di
     return {name: replace(type, may_have_fractions=False) for name, type in columns.items()}
 
 
-def register_schemas(cluster: Cluster, text: str, node: syntax.Node, known: Declared) -> None:
+def register_schemas(cluster: Cluster, text: str, node: syntax.Node, known: Declaration) -> None:
     """Register the schemas that a query will write with. Raise SqlError if a subject rejects one."""
     target = known.bound(cluster)
     try:

@@ -14,14 +14,14 @@ from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.execution import check_may_change
 from streamlog.sql.lexer import TEXT_CHARS_MAX, error_at, words_of
-from streamlog.sql.parsing.parser import Part, parse_parts
+from streamlog.sql.parsing.parser import ScriptStatement, parse_parts
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.statements.type_aliases import definition_of
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
-Execute = Callable[[str, Part, Sequence[Any]], Rows]
+Execute = Callable[[str, ScriptStatement, Sequence[Any]], Rows]
 _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
 _PROPERTIES: Final = {
     "auto.offset.reset": ("earliest",),
@@ -69,7 +69,7 @@ class Scripts:
                 yield _substituted(text, start, word.at, values)
                 start = word.at + 1
 
-    def _run_part(self, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+    def _run_part(self, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
         statement = part.statement
         if isinstance(statement, syntax.Define):
             check_may_change(part.text)

@@ -9,24 +9,24 @@ from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.functions import FUNCTIONS, SYNONYMS
+from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.parser import Part
-from streamlog.sql.persistent.bad_records import dead_letters_of
-from streamlog.sql.persistent.explode import NAMES as TABLE_FUNCTIONS
+from streamlog.sql.parsing.parser import ScriptStatement
+from streamlog.sql.persistent.common.explode import NAMES as TABLE_FUNCTIONS
 from streamlog.sql.persistent.planner import query_of, sources_of, spelled
+from streamlog.sql.persistent.workers.error_policy import dead_letters_of
 from streamlog.sql.pull.pull_query import answer
 from streamlog.sql.statements.type_aliases import show_types
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
-    from streamlog.sql.persistent.catalogue import Entry
+    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
 _OF_QUERIES: Final = ("sink", "clients", "lag", "skipped", "nulls", "dead_letters", "error")
 _OF_SOURCES: Final = ("key_format", "partitions", "read_queries", "write_queries", "statement")
 
 
-def show(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def show(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute SHOW or LIST."""
     statement = part.statement
     assert isinstance(statement, syntax.Show)
@@ -78,7 +78,7 @@ def _queries(context: Context, is_extended: bool) -> Rows:
     )
 
 
-def _query_details(context: Context, entry: Entry) -> tuple[Any, ...]:
+def _query_details(context: Context, entry: CatalogueEntry) -> tuple[Any, ...]:
     """Return the values for `_OF_QUERIES`."""
     group, status = context.group(entry), context.status_of(entry)
     warn(status.warnings(entry.name))
@@ -107,7 +107,7 @@ def _sources(context: Context, what: str, is_extended: bool) -> Rows:
     return Rows(["name", "topic", "format", *(_OF_SOURCES if is_extended else ())], rows)
 
 
-def _source_details(context: Context, entry: Entry) -> tuple[Any, ...]:
+def _source_details(context: Context, entry: CatalogueEntry) -> tuple[Any, ...]:
     """Return the values for `_OF_SOURCES`."""
     declared, key, cluster = entry.declared, entry.name.upper(), context.cluster
     queries = [one for one in context.catalogue.entries().values() if one.query]
@@ -120,7 +120,7 @@ def _source_details(context: Context, entry: Entry) -> tuple[Any, ...]:
     )
 
 
-def describe(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def describe(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute DESCRIBE. With EXTENDED, the message of the result has the topic, queries and their problems."""
     statement = part.statement
     assert isinstance(statement, syntax.Describe)
@@ -130,7 +130,7 @@ def describe(context: Context, text: str, part: Part, parameters: Sequence[Any])
     entry = context.catalogue.find(name)
     if name.upper() in ("STREAMS", "TABLES") and entry is None and not spelled(name, context.cluster.topics):
         return _all_columns(context, text, name.upper(), statement.is_extended)
-    source = context.planner.source(text, syntax.Source(name, at=statement.at, width=statement.width))
+    source = context.planner.source(text, syntax.TableReference(name, at=statement.at, width=statement.width))
     message = "\n".join(_description(context, entry, source.name)) if statement.is_extended else ""
     return Rows(["column", "type"], [(name, str(type)) for name, type in source.columns.items()], message)
 
@@ -139,14 +139,14 @@ def _all_columns(context: Context, text: str, what: str, is_extended: bool) -> R
     """Execute DESCRIBE STREAMS or DESCRIBE TABLES."""
     rows, descriptions = [], []
     for name, *_ in _sources(context, what, False):
-        source = context.planner.source(text, syntax.Source(name))
+        source = context.planner.source(text, syntax.TableReference(name))
         rows += [(name, column, str(source.columns[column])) for column in source.shown]
         if is_extended:
             descriptions.append("\n".join(_description(context, context.catalogue.find(name), source.name)))
     return Rows(["name", "column", "type"], rows, "\n\n".join(descriptions))
 
 
-def _description(context: Context, entry: Entry | None, topic: str) -> Iterator[str]:
+def _description(context: Context, entry: CatalogueEntry | None, topic: str) -> Iterator[str]:
     """Yield the lines that DESCRIBE EXTENDED adds."""
     stored = context.cluster.topic(topic)
     yield f"topic: {topic} (partitions: {len(stored)}, replicas: {stored.replication_factor})"
@@ -180,7 +180,7 @@ def _function(text: str, statement: syntax.Describe) -> Rows:
     raise error_at(text, statement.at, statement.width, f"there is no function {statement.name!r}")
 
 
-def print_topic(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def print_topic(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute PRINT, which returns the existing records of a topic, or one in every INTERVAL."""
     statement = part.statement
     assert isinstance(statement, syntax.Print)
@@ -190,6 +190,6 @@ def print_topic(context: Context, text: str, part: Part, parameters: Sequence[An
     if topic is None:
         raise error_at(text, statement.at, statement.width, f"there is no topic {statement.topic!r}")
     limit = None if statement.limit is None else statement.limit * statement.interval
-    query = syntax.Query(tuple(names), syntax.Source(topic), limit=limit)
+    query = syntax.Query(tuple(names), syntax.TableReference(topic), limit=limit)
     rows = answer(text, query, context.planner.topic(topic), (), names[0].expression).rows
     return rows[:: statement.interval]

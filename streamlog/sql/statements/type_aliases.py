@@ -9,8 +9,8 @@ from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import NAMES, SYNONYMS, type_of
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.parser import Part
-from streamlog.sql.persistent.catalogue import Entry
+from streamlog.sql.parsing.parser import ScriptStatement
+from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.statements.definitions import done
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ def definition_of(context: Context, name: str) -> str | None:
     return None if entry is None else entry.type
 
 
-def create_type(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def create_type(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute CREATE TYPE."""
     statement = part.statement
     assert isinstance(statement, syntax.CreateType)
@@ -40,11 +40,11 @@ def create_type(context: Context, text: str, part: Part, parameters: Sequence[An
         raise error_at(text, statement.at, statement.width, f"type {name} already exists; DROP TYPE it first")
     if isinstance(error := type_of(statement.type), str):
         raise error_at(text, statement.type.at, statement.type.width, error)
-    context.catalogue.put(_key(name), Entry(None, name=_key(name), type=statement.text))
+    context.catalogue.put(_key(name), CatalogueEntry(None, name=_key(name), type=statement.text))
     return done(f"created type {name}")
 
 
-def drop_type(context: Context, text: str, part: Part, parameters: Sequence[Any]) -> Rows:
+def drop_type(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
     """Execute DROP TYPE. Streams, tables and queries that were created with the alias keep its definition."""
     statement = part.statement
     assert isinstance(statement, syntax.DropType)

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.config.durations import format_duration
 from streamlog.errors import ConfigError, InvalidTimestampError
-from streamlog.streams.rows.awaiting import resolved
-from streamlog.streams.rows.rows import types_in
+from streamlog.streams.rows.async_calls import resolved
+from streamlog.streams.rows.batch import types_in
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
-    from streamlog.streams.rows.expressions import Column
+    from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
@@ -39,7 +39,7 @@ class EventTimes(NamedTuple):
 class TimeRule:
     """The `timestamp=` and `max_ahead=` options of a source."""
 
-    def __init__(self, format: Format, column: Column | None, max_ahead_ms: int | None) -> None:
+    def __init__(self, format: Format, column: ColumnFunction | None, max_ahead_ms: int | None) -> None:
         self._format = format if column is None or not column.fields else format.only(column.fields)
         self._column, self._max_ahead_ms = column, max_ahead_ms
         selector = None if column is None else column.name if column.is_pure else _identity_of(column.given)
@@ -63,7 +63,9 @@ class TimeRule:
                     times[index], errors[index] = -1, error
         return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
 
-    def _select(self, column: Column, stored: list[bytes | None], errors: dict[int, Exception]) -> list[Any]:
+    def _select(
+        self, column: ColumnFunction, stored: list[bytes | None], errors: dict[int, Exception]
+    ) -> list[Any]:
         try:
             values = self._format.decode(stored)
         except Exception:

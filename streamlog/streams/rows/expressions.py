@@ -4,7 +4,7 @@
 
 Every step that takes a function of the value also takes an expression. A function is called once per record.
 An expression is compiled to a list comprehension, once for dicts and once for objects with attributes.
-`Column` gives both the same interface.
+`ColumnFunction` gives both the same interface.
 
 Expressions follow Python's rules: a missing field or a None operand raises what it would in a function.
 """
@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.awaiting import is_async, may_return_awaitable, resolving
+from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
 from streamlog.streams.rows.signatures import check_signature
 
 Function: TypeAlias = Callable[[Any], Any]
@@ -163,13 +163,13 @@ Selector: TypeAlias = Function | Expression
 """A function of the value, or an expression."""
 
 
-class Column:
+class ColumnFunction:
     """A function or expression that is applied to a whole column of values."""
 
     __slots__ = ("given", "name", "may_defer", "_function", "_unchecked", "_expression", "_loops")
 
     def __init__(self, given: object, what: str) -> None:
-        if isinstance(given, Column):
+        if isinstance(given, ColumnFunction):
             given = given.given
         if not isinstance(given, Expression) and not callable(given):
             hint = ""

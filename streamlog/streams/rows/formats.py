@@ -12,7 +12,7 @@ Outputs without a format are written by type: bytes unchanged, strings as UTF-8 
 
 JSON and MessagePack alter some values: a Decimal comes back as a string, and a tuple as a list. State and
 internal topics therefore use `format.exact`, which writes the format's own bytes where those preserve the
-value, and a tagged form (see `tagging.py`) otherwise. Tagged bytes must never reach an output topic.
+value, and a tagged form (see `type_tags.py`) otherwise. Tagged bytes must never reach an output topic.
 
 A column of JSON is decoded as one array. Two adjacent malformed values (`{"a":1},{"a":2` and `"b":3}`) could
 form valid JSON there and shift all later ones. To detect this, the values are separated by a nonce that is
@@ -36,8 +36,8 @@ from streamlog.client import serde
 from streamlog.client.foreign_types import encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
-from streamlog.streams.rows.rows import has_none, types_in
-from streamlog.streams.rows.tagging import SUPPORTED, Tagger
+from streamlog.streams.rows.batch import has_none, types_in
+from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from streamlog.streams.rows.expressions import Column
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.expressions import ColumnFunction
 
 
-class NumberColumn(Column):
+class NumberColumn(ColumnFunction):
     """An argument that must be a number. It is checked here, where the error can name the record."""
 
     __slots__ = ()

@@ -3,7 +3,7 @@
     clicks --> filter --> combine --> | move | --> aggregate --> sink
     \\_________ subtopology 0 _______/   topic   \\__ subtopology 1 __/
 
-A `Node` describes a step and can open it for a task. Records change partitions only at a `Move`, which writes
+A `Node` describes a step and can open it for a task. Records change partitions only at a `RepartitionNode`, which writes
 them to a repartition topic and so separates two subtopologies. With one partition on both sides, a move does
 nothing. A task runs one subtopology for one partition number.
 
@@ -29,7 +29,7 @@ from streamlog.errors import ConfigError
 if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
     from streamlog.streams.rows.event_time import TimeRule
-    from streamlog.streams.rows.expressions import Column
+    from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.tasks.task import Task
@@ -151,7 +151,7 @@ class Node:
         return f"{before}{THEN}{self!r}" if before else repr(self)
 
 
-class Source(Node):
+class SourceNode(Node):
     """A step that reads an input topic."""
 
     time_rule: TimeRule | None = None
@@ -159,7 +159,7 @@ class Source(Node):
     """Whether the stream time of later steps follows this input even if none of its records reach them."""
 
 
-class Move(Node):
+class RepartitionNode(Node):
     """A step that sends each row to the partition of its key, through a repartition topic."""
 
     def __init__(
@@ -199,7 +199,7 @@ def reads_values(nodes: Sequence[Node]) -> bool:
     return any(
         node.takes_values
         if node in sources
-        else isinstance(node, Move) or (node.takes_values and not sources.isdisjoint(node.parents))
+        else isinstance(node, RepartitionNode) or (node.takes_values and not sources.isdisjoint(node.parents))
         for node in nodes
     )
 
@@ -212,7 +212,7 @@ class Subtopology(msgspec.Struct, eq=False):
     nodes: list[Node]
     sources: dict[str, list[Node]]
     """The nodes that read each topic."""
-    sends: dict[Move, str]
+    sends: dict[RepartitionNode, str]
     """The moves that start here, and the topic that each one writes to."""
 
 
@@ -259,12 +259,12 @@ class Topology:
 
     @property
     def move_names(self) -> list[str]:
-        return [node.name for node in self.nodes if isinstance(node, Move)]
+        return [node.name for node in self.nodes if isinstance(node, RepartitionNode)]
 
     def plan(self, application: str, partitions_of: Mapping[str, int]) -> list[Subtopology]:
         """Split the topology into subtopologies, given the current partition count of each topic."""
         for node in self.nodes:
-            if isinstance(node, Move):
+            if isinstance(node, RepartitionNode):
                 there = partitions_of.get(repartition_topic(application, node.name))
                 node.known_partitions = node.asked_partitions or there
         self._demand()
@@ -277,10 +277,10 @@ class Topology:
             for node in nodes:
                 if node.topic is not None:
                     sources.setdefault(node.topic, []).append(node)
-                if isinstance(node, Move) and not node.is_inline:
+                if isinstance(node, RepartitionNode) and not node.is_inline:
                     sources.setdefault(repartition_topic(application, node.name), []).append(node)
             for node in self.nodes:
-                if isinstance(node, Move) and not node.is_inline and node.parents[0] in nodes:
+                if isinstance(node, RepartitionNode) and not node.is_inline and node.parents[0] in nodes:
                     sends[node] = repartition_topic(application, node.name)
             partitions = max(counts[node] for node in nodes)
             plans.append(Subtopology(number, partitions, nodes, sources, sends))
@@ -311,7 +311,7 @@ class Topology:
                 counts[node] = partitions_of[node.topic]
                 continue
             before = max((counts[parent] for parent in node.parents), default=1)
-            if isinstance(node, Move):
+            if isinstance(node, RepartitionNode):
                 node.partitions = agreed.get(node) or node.known_partitions or before
                 node.is_inline = before == node.partitions == 1
                 before = node.partitions
@@ -343,7 +343,7 @@ class Topology:
         if not fixed:  # all inputs are repartitioned, so use the highest count among their sources
             fixed = {self._widest(node, partitions_of)}
         for origin in origins:
-            if isinstance(origin, Move):
+            if isinstance(origin, RepartitionNode):
                 agreed[origin] = min(fixed)
 
     def _widest(self, node: Node, partitions_of: Mapping[str, int]) -> int:
@@ -362,7 +362,7 @@ class Topology:
 
         readers: dict[str, Node] = {}
         for node in self.nodes:
-            if not isinstance(node, Move) or node.is_inline:
+            if not isinstance(node, RepartitionNode) or node.is_inline:
                 for parent in node.parents:
                     group[root(node)] = root(parent)
             if node.topic is not None:
@@ -375,12 +375,12 @@ class Topology:
 
 def _origins(node: Node) -> list[Node]:
     """Return the sources and moves that a node's rows come from."""
-    if node.topic is not None or isinstance(node, Move):
+    if node.topic is not None or isinstance(node, RepartitionNode):
         return [node]
     return [origin for parent in node.parents for origin in _origins(parent)]
 
 
-def looks_at(*columns: Column | None) -> frozenset[str]:
+def looks_at(*columns: ColumnFunction | None) -> frozenset[str]:
     """Return the requirements for computing some columns: particular fields, or the whole values."""
     fields = [column.fields for column in columns if column is not None]
     if None in fields:

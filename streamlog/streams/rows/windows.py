@@ -21,7 +21,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 from streamlog._native import speedups
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.rows import running_max
+from streamlog.streams.rows.batch import running_max
 
 
 class Windows:
@@ -128,7 +128,7 @@ def share_out(
     return shared, now_ms, late
 
 
-class Split(NamedTuple):
+class WindowSplit(NamedTuple):
     """The rows of a batch, grouped by window."""
 
     shares: list[tuple[int, slice | list[int]]]
@@ -139,14 +139,14 @@ class Split(NamedTuple):
     """The indexes of the rows whose windows have all closed."""
 
 
-def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int) -> Split:
+def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int) -> WindowSplit:
     """Assign rows to windows. `highest` is the maximum of `timestamps`."""
     lowest = min(timestamps)
     newest = max(now_ms, highest)
     size, advance = windows.size_ms, windows.advance_ms
     first = windows.starts(lowest)[0]
     if highest < first + size and advance == size and windows.closes_ms(first + size) > newest:
-        return Split([(first, ALL)], newest, [])
+        return WindowSplit([(first, ALL)], newest, [])
     if timestamps[0] >= now_ms and sorted(timestamps) == timestamps:  # in order: nothing is late
         shares: list[tuple[int, slice | list[int]]] = []
         start = first
@@ -157,11 +157,13 @@ def split(timestamps: list[int], now_ms: int, windows: TimeWindows, highest: int
                 start += advance
             else:  # skip the gap, which may be years long
                 start = windows.starts(timestamps[low])[0]
-        return Split(shares, newest, [])
+        return WindowSplit(shares, newest, [])
     return _split_by_row(timestamps, (lowest, highest), now_ms, windows)
 
 
-def _split_by_row(timestamps: list[int], span: tuple[int, int], now_ms: int, windows: TimeWindows) -> Split:
+def _split_by_row(
+    timestamps: list[int], span: tuple[int, int], now_ms: int, windows: TimeWindows
+) -> WindowSplit:
     """Assign out-of-order rows, each of which may be late for some of its windows."""
     size, advance, late = windows.size_ms, windows.advance_ms, []
     closed = size + windows.grace_ms
@@ -192,7 +194,7 @@ def _split_by_row(timestamps: list[int], span: tuple[int, int], now_ms: int, win
                 late.append(index)
             for start in taken:
                 by_start.setdefault(start, []).append(index)
-    return Split([(start, by_start[start]) for start in sorted(by_start)], times[-1], late)
+    return WindowSplit([(start, by_start[start]) for start in sorted(by_start)], times[-1], late)
 
 
 def grace_of(grace: object, grace_ms: int | None) -> int:

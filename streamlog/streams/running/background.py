@@ -10,8 +10,8 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final
 
 from streamlog.runtime import ERROR, Logger
-from streamlog.streams.rows.awaiting import use_loop
-from streamlog.streams.running.running import ThreadedRun, already_running
+from streamlog.streams.rows.async_calls import use_loop
+from streamlog.streams.running.main_loop import ThreadedRun, already_running
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -53,7 +53,7 @@ class BackgroundRun(ThreadedRun):
             super().run()
 
 
-class Block:
+class ContextRun:
     """The run that belongs to one `with app` or `async with app` block, and its thread."""
 
     def __init__(self, program: Program, loop: AbstractEventLoop | None = None) -> None:

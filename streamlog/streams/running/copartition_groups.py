@@ -8,21 +8,21 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from streamlog.streams.rows.topology import Move, Node, StoreSpec, Topology
+from streamlog.streams.rows.topology import Node, RepartitionNode, StoreSpec, Topology
 from streamlog.streams.running.key_placement import HASHES, KeyPlacement
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
 
-class Group:
+class CopartitionGroup:
     """Origins that must be co-partitioned, and the evidence of how their inputs are partitioned."""
 
     def __init__(self, stores: Mapping[Node, list[StoreSpec]], partitions_of: Mapping[str, int]) -> None:
         self.stores = stores
         """The stores that each origin's records reach."""
         self.sources = {node: node.topic for node in stores if node.topic is not None}
-        self.moves = [node for node in stores if isinstance(node, Move)]
+        self.moves = [node for node in stores if isinstance(node, RepartitionNode)]
         counts = [partitions_of[topic] for topic in self.sources.values()]
         self.partitions = max(counts + [move.partitions for move in self.moves])
         self.placements = {topic: KeyPlacement(self.partitions) for topic in self.sources.values()}
@@ -33,7 +33,7 @@ class Group:
         """Whether two inputs have the same key in different partitions."""
 
     @property
-    def stateful_moves(self) -> list[Move]:
+    def stateful_moves(self) -> list[RepartitionNode]:
         """The repartition steps that decide where state is kept, so that their partitioner cannot change."""
         return [move for move in self.moves if self.stores[move] and not move.is_inline]
 
@@ -58,13 +58,13 @@ class Group:
         return bool(self.moves) or self._has_split_key or any(one.is_certain for one in placements)
 
 
-def copartition_groups(topology: Topology, partitions_of: Mapping[str, int]) -> list[Group]:
+def copartition_groups(topology: Topology, partitions_of: Mapping[str, int]) -> list[CopartitionGroup]:
     """Return the groups of a planned topology, except those that cannot misplace a key."""
     origins: dict[Node, set[Node]] = {}
     stores: dict[Node, list[StoreSpec]] = {}
     members: dict[Node, frozenset[Node]] = {}
     for node in topology.nodes:
-        if node.topic is not None or isinstance(node, Move):
+        if node.topic is not None or isinstance(node, RepartitionNode):
             origins[node], stores[node], members[node] = {node}, [], frozenset({node})
             continue
         origins[node] = {origin for parent in node.parents for origin in origins[parent]}
@@ -75,7 +75,9 @@ def copartition_groups(topology: Topology, partitions_of: Mapping[str, int]) -> 
             united = frozenset(member for origin in origins[node] for member in members[origin])
             members.update(dict.fromkeys(united, united))
     groups = [
-        Group({origin: specs for origin, specs in stores.items() if origin in united}, partitions_of)
+        CopartitionGroup(
+            {origin: specs for origin, specs in stores.items() if origin in united}, partitions_of
+        )
         for united in dict.fromkeys(members.values())
     ]
     return [group for group in groups if group.partitions > 1 and (group.moves or len(group.placements) > 1)]

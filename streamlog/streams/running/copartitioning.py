@@ -3,7 +3,7 @@
 For each group of topics that must be co-partitioned (see `copartition_groups`):
 
  1. At the start, sample the keys of the inputs.
- 2. Repartition the inputs that do not match the others (see `input_moves`).
+ 2. Repartition the inputs that do not match the others (see `input_repartition`).
  3. Write the repartition topics with the partitioner of the remaining inputs. If the inputs do not reveal it
     yet, choose when the first record is repartitioned.
  4. Keep checking a sample of the records that are read, and warn about misplaced keys.
@@ -25,10 +25,10 @@ import msgspec
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
-from streamlog.streams.rows.topology import Move, Node, changelog_topic, repartition_topic
-from streamlog.streams.running.copartition_groups import Group, copartition_groups
+from streamlog.streams.rows.topology import Node, RepartitionNode, changelog_topic, repartition_topic
+from streamlog.streams.running.copartition_groups import CopartitionGroup, copartition_groups
 from streamlog.streams.running.decisions import Decisions
-from streamlog.streams.running.input_moves import input_move_names, set_input_moves
+from streamlog.streams.running.input_repartition import input_move_names, set_input_moves
 from streamlog.streams.running.key_placement import (
     CRC32,
     MURMUR2,
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
     from streamlog.streams.program import Program
-    from streamlog.streams.tasks.task import Send
+    from streamlog.streams.tasks.task import OutputRecords
 
 INPUTS: Final = "inputs:"
 PARTITIONER: Final = "partitioner:"
@@ -100,8 +100,8 @@ class Copartitioning:
             _apply(program, self._decisions)
             groups = self._find_groups()
         self._samples.clear()
-        self._groups_of_input: dict[str, list[Group]] = {}
-        self._routes: dict[str, tuple[Move, Group]] = {}
+        self._groups_of_input: dict[str, list[CopartitionGroup]] = {}
+        self._routes: dict[str, tuple[RepartitionNode, CopartitionGroup]] = {}
         self._record(groups)
         for group in groups:
             self._warn_if_misplaced(group)
@@ -126,7 +126,7 @@ class Copartitioning:
                 self._next_offsets[TopicPartition(columns.topic, columns.partition)] = columns.offsets[-1] + 1
                 self._warn_if_misplaced(group)
 
-    def route(self, send: Send) -> list[Send]:
+    def route(self, send: OutputRecords) -> list[OutputRecords]:
         """Return records for a repartition topic, with explicit partitions if CRC-32 would misplace them."""
         if send.partition is not None or send.topic not in self._routes:
             return [send]
@@ -141,7 +141,7 @@ class Copartitioning:
 
     # -- evidence --------------------------------------------------------------------------------------------
 
-    def _find_groups(self) -> list[Group]:
+    def _find_groups(self) -> list[CopartitionGroup]:
         """Plan the topology, and return its groups with their samples and provisional partitioners."""
         topology, name = self._program.topology, self._program.name
         topics = {node.topic for node in topology.nodes if node.topic is not None}
@@ -171,7 +171,7 @@ class Copartitioning:
     def _committed(self) -> dict[TopicPartition, int]:
         return self._cluster.consumer_group(self._program.name).offsets()
 
-    def _is_pinned(self, origin: Node, group: Group) -> bool:
+    def _is_pinned(self, origin: Node, group: CopartitionGroup) -> bool:
         """Return whether records of an origin may have reached a store before this start."""
         name = self._program.name
         if not any(
@@ -179,21 +179,21 @@ class Copartitioning:
             for spec in group.stores[origin]
         ):
             return False
-        if not isinstance(origin, Move):
+        if not isinstance(origin, RepartitionNode):
             return any(offset for tp, offset in self._committed.items() if tp.topic == origin.topic)
         topic = repartition_topic(name, origin.name)
         return topic in self._topics and any(
             partition.high_watermark for partition in self._cluster.topic(topic)
         )
 
-    def _fixed_partitioner(self, move: Move, group: Group) -> str | None:
+    def _fixed_partitioner(self, move: RepartitionNode, group: CopartitionGroup) -> str | None:
         """Return the partitioner that a step with state must keep, or None if it is still free."""
         values = self._decisions.values
         if PARTITIONER + move.name in values:
             return values[PARTITIONER + move.name]
         return CRC32 if POSTPONED + move.name not in values and self._is_pinned(move, group) else None
 
-    def _best_partitioner(self, group: Group) -> str | None:
+    def _best_partitioner(self, group: CopartitionGroup) -> str | None:
         """Return the partitioner of the origin that is hardest to change, or None if there is no evidence."""
         for move in group.stateful_moves:
             if fixed := self._fixed_partitioner(move, group):
@@ -209,7 +209,7 @@ class Copartitioning:
 
     # -- repartitioning inputs -------------------------------------------------------------------------------
 
-    def _input_proposals(self, groups: list[Group]) -> dict[str, str]:
+    def _input_proposals(self, groups: list[CopartitionGroup]) -> dict[str, str]:
         """Return the `InputDecision` to propose for each group that is free to make one."""
         names = input_move_names(self._program.topology)
         author, now_ms = backend_of(self._cluster).own_name, runtime_of(self._cluster).clock.wall_ms()
@@ -226,7 +226,7 @@ class Copartitioning:
                 proposals[key] = msgspec.json.encode(InputDecision(partitions, author, now_ms)).decode()
         return proposals
 
-    def _sources_to_repartition(self, group: Group) -> list[Node]:
+    def _sources_to_repartition(self, group: CopartitionGroup) -> list[Node]:
         """Return the inputs that do not match the group's partitioner, or that cannot be trusted to."""
         placements = {source: group.placements[topic] for source, topic in group.sources.items()}
         if group.partitioner is None:
@@ -250,7 +250,7 @@ class Copartitioning:
 
     # -- routing repartition topics --------------------------------------------------------------------------
 
-    def _record(self, groups: list[Group]) -> None:
+    def _record(self, groups: list[CopartitionGroup]) -> None:
         """Record the partitioner of each step with state, or adopt another process's earlier choice."""
         values, proposals = self._decisions.values, {}
         for group in groups:
@@ -262,7 +262,7 @@ class Copartitioning:
             for move in group.stateful_moves[:1]:
                 group.partitioner = self._partitioner_of(move, group)
 
-    def _choose_late(self, group: Group) -> None:
+    def _choose_late(self, group: CopartitionGroup) -> None:
         """Sample the inputs again, including the partitions of other processes, and choose if possible.
 
         Without evidence, a group with state falls back to CRC-32. Any other group can wait, because both
@@ -279,11 +279,11 @@ class Copartitioning:
             raise
         self._warn_if_misplaced(group)
 
-    def _partitioner_of(self, move: Move, group: Group) -> str | None:
+    def _partitioner_of(self, move: RepartitionNode, group: CopartitionGroup) -> str | None:
         recorded = self._decisions.values.get(PARTITIONER + move.name) if group.stores[move] else None
         return recorded or group.partitioner
 
-    def _warn_if_misplaced(self, group: Group) -> None:
+    def _warn_if_misplaced(self, group: CopartitionGroup) -> None:
         if group.has_warned:
             return
         routes = {(self._partitioner_of(move, group), move.partitions) for move in group.moves}

@@ -25,28 +25,28 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
-from streamlog.streams.rows.awaiting import Runner
-from streamlog.streams.rows.faults import Faults
-from streamlog.streams.rows.timing import Timing
+from streamlog.streams.rows.async_calls import AsyncRunner
+from streamlog.streams.rows.error_policy import Faults
+from streamlog.streams.rows.time_analysis import Timing
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.batch_size import BatchSize
-from streamlog.streams.running.collecting import LARGE_RECORDS, rare_collections
 from streamlog.streams.running.copartitioning import Copartitioning
-from streamlog.streams.running.metrics import Traffic
-from streamlog.streams.running.reader import Reader
+from streamlog.streams.running.garbage_collection import LARGE_RECORDS, rare_collections
+from streamlog.streams.running.metrics import EngineMetrics
+from streamlog.streams.running.output_buffer import combined
+from streamlog.streams.running.reader import InputReader
 from streamlog.streams.running.scheduler import Scheduler
-from streamlog.streams.running.sending import combined
 from streamlog.streams.running.topics import make_computed_outputs, make_topics
-from streamlog.streams.steps.global_table import GlobalTables
-from streamlog.streams.tasks.checkpoint import Checkpoints, Fold
+from streamlog.streams.steps.joins.global_table import GlobalTables
+from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk import Disks
-from streamlog.streams.tasks.intake import Taken
+from streamlog.streams.tasks.intake import TakenRecords
 from streamlog.streams.tasks.progress import Progress
-from streamlog.streams.tasks.restoring import restore
+from streamlog.streams.tasks.purge import TopicPurger
+from streamlog.streams.tasks.restoration import restore
 from streamlog.streams.tasks.store_signatures import check_meanings, note_meanings
-from streamlog.streams.tasks.task import Send, Task, written
+from streamlog.streams.tasks.task import OutputRecords, Task, written
 from streamlog.streams.tasks.task_time import IdleTimeouts
-from streamlog.streams.tasks.trimming import Trimming
 from streamlog.streams.tasks.watermarks import DEFAULT_IDLE_MS
 
 if TYPE_CHECKING:
@@ -125,13 +125,13 @@ class Engine:
         self._known_topics = {*program.outputs, *timing.moves}
         note_meanings(cluster, program.name, new)
         self._checkpoints = Checkpoints(program, cluster)
-        self._trimming = Trimming(cluster, timing.moves)
-        self._traffic = Traffic(self)
+        self._trimming = TopicPurger(cluster, timing.moves)
+        self._traffic = EngineMetrics(self)
         program.profile = self._traffic.profile
         if program.disks is not None:
             program.disks.keep([])
         program.disks = Disks(cluster, program.name, program.state_dir) if program.on_disk else None
-        self._runner = Runner(program.name)
+        self._runner = AsyncRunner(program.name)
         try:
             with self._runner.active():  # loading a global table can call on_error
                 self._open()
@@ -174,7 +174,7 @@ class Engine:
         self._positions: dict[TopicPartition, tuple[int, Progress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
-        self._reader = Reader(
+        self._reader = InputReader(
             program,
             cluster,
             self._timing,
@@ -353,7 +353,7 @@ class Engine:
             taken.clear()  # before the next collection
         return count
 
-    def _process(self, taken: dict[TopicPartition, Taken], wall_ms: int) -> int:
+    def _process(self, taken: dict[TopicPartition, TakenRecords], wall_ms: int) -> int:
         self.faults.start_batch()
         begun_us = self.clock.monotonic_us()
         if not self._work(taken, wall_ms):
@@ -386,7 +386,7 @@ class Engine:
         self._positions = {tp: (self._reader.offset(tp), one) for tp, one in progress.items()}
         return self._positions != before
 
-    def _folds(self) -> list[Fold]:
+    def _folds(self) -> list[LoggedStore]:
         return [fold for task in self.tasks.values() for fold in task.folds.values()]
 
     def _maintain(self) -> None:
@@ -451,9 +451,9 @@ class Engine:
                 getattr(store, "disk", None) for task in self.readable for store in task.stores.values()
             )
 
-    def _work(self, taken: dict[TopicPartition, Taken], wall_ms: int) -> bool:
+    def _work(self, taken: dict[TopicPartition, TakenRecords], wall_ms: int) -> bool:
         """Run the tasks that have records or are due. Return False if one must retry with fewer records."""
-        by_task: dict[tuple[int, int], list[Taken]] = {}
+        by_task: dict[tuple[int, int], list[TakenRecords]] = {}
         for tp, some in taken.items():
             by_task.setdefault((self._timing.readers[tp.topic].number, tp.partition), []).append(some)
         for key, task in sorted(self.tasks.items()):
@@ -529,7 +529,7 @@ class Engine:
             )
 
 
-def _write(producer: Any, send: Send) -> Any:
+def _write(producer: Any, send: OutputRecords) -> Any:
     """Send records and return their futures."""
     topic, keys, values, timestamps, partition, headers = send
     if len(values) == 1:  # `send` is faster than columns of length one

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.flow_registry import Component, FlowStep, publish
 from streamlog.errors.wording import plural
-from streamlog.streams.rows.topology import Move, Subtopology, stores_topic
+from streamlog.streams.rows.topology import RepartitionNode, Subtopology, stores_topic
 from streamlog.streams.running.topics import input_topics
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     indexes = {node: index for index, node in enumerate(nodes)}
     steps = [
         FlowStep(
-            "repartition" if isinstance(node, Move) else node.kind,
+            "repartition" if isinstance(node, RepartitionNode) else node.kind,
             node.detail[:DETAIL_CHARS_MAX],
             tuple(indexes[parent] for parent in node.parents if parent in indexes),
             None if node.store is None else node.store.name,

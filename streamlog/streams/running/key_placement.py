@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
-    from streamlog.streams.tasks.task import Send
+    from streamlog.streams.tasks.task import OutputRecords
 
 CRC32: Final = "crc32"
 MURMUR2: Final = "murmur2"
@@ -118,7 +118,7 @@ def _read(reader: Consumer, ranges: Mapping[TopicPartition, range]) -> list[Colu
     return sample
 
 
-def split_by_murmur2(send: Send, partitions: int, keyless_partition: int) -> list[Send]:
+def split_by_murmur2(send: OutputRecords, partitions: int, keyless_partition: int) -> list[OutputRecords]:
     """Split records by the partition that the Java client would choose, keeping their order within each."""
     indexes: dict[int, list[int]] = {}
     function = HASHES[MURMUR2]

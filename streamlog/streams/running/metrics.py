@@ -17,12 +17,12 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import backend_of
 from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name
-from streamlog.streams.rows.rows import running_max
-from streamlog.streams.running.profiling import Profile
+from streamlog.streams.rows.batch import running_max
+from streamlog.streams.running.profiler import Profile
 
 if TYPE_CHECKING:
     from streamlog.streams.running.engine import Engine
-    from streamlog.streams.tasks.intake import Taken
+    from streamlog.streams.tasks.intake import TakenRecords
 
 THREAD: Final = "kafka.streams:type=stream-thread-metrics"
 TASK: Final = "kafka.streams:type=stream-task-metrics"
@@ -30,7 +30,7 @@ LATENESS_RECORDS: Final = 100
 """The number of records per partition and batch whose lateness is measured."""
 
 
-class Traffic:
+class EngineMetrics:
     """The metrics and the profile of one engine. Only the engine's thread updates them."""
 
     def __init__(self, engine: Engine) -> None:
@@ -48,7 +48,7 @@ class Traffic:
         """The mean and maximum lateness in each partition of each recent batch, in ms."""
         self._registry.collect(self.read)
 
-    def stepped(self, taken: Collection[Taken], work_us: int, commit_us: int) -> None:
+    def stepped(self, taken: Collection[TakenRecords], work_us: int, commit_us: int) -> None:
         """Record a committed batch."""
         self.profile.commit(taken, work_us, commit_us)
         self._batches += 1

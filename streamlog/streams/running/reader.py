@@ -14,16 +14,16 @@ from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import reads_values
 from streamlog.streams.running.batch_size import ReadAhead
-from streamlog.streams.tasks.intake import Buffer
+from streamlog.streams.tasks.intake import PartitionBuffer
 from streamlog.streams.tasks.progress import Progress, decode_progress
-from streamlog.streams.tasks.reordering import ReorderBuffer
-from streamlog.streams.tasks.trimming import AgeWatch
+from streamlog.streams.tasks.purge import AgeWatch
+from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
     from streamlog.streams.rows.event_time import EventTimes, TimeRule
-    from streamlog.streams.rows.timing import Timing
+    from streamlog.streams.rows.time_analysis import Timing
 
 FEW_RECORDS: Final = 100
 FEED_SECONDS: Final = 0.01
@@ -34,7 +34,7 @@ FETCH_WAIT_MS: Final = 50
 Assigned = Callable[[Mapping[TopicPartition, Progress], Mapping[TopicPartition, int]], None]
 
 
-class Reader:
+class InputReader:
     """A member of the application's consumer group, with a buffer for each assigned partition.
 
     Attributes:
@@ -74,7 +74,7 @@ class Reader:
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
             self._fields = ("key", HAS_VALUE, "timestamp")
-        self.buffers: dict[TopicPartition, Buffer] = {}
+        self.buffers: dict[TopicPartition, PartitionBuffer] = {}
         self.generation = 0
         self._ahead = ReadAhead()
         self._revoked: set[TopicPartition] = set()
@@ -245,7 +245,9 @@ class Reader:
         committed = self.committed(tp for tp in added if timing.readers[tp.topic] in timing.tracked)
         progress = {tp: committed[tp][1] if tp in committed else Progress() for tp in added}
         for tp in sorted(added):
-            self.buffers[tp] = (ReorderBuffer if tp.topic in timing.ordered else Buffer)(progress[tp])
+            self.buffers[tp] = (ReorderBuffer if tp.topic in timing.ordered else PartitionBuffer)(
+                progress[tp]
+            )
         first_offsets: dict[TopicPartition, int] = {}
         for columns in polled:
             first_offsets.setdefault(TopicPartition(columns.topic, columns.partition), columns.offsets[0])

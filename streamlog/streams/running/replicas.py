@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Final
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.tasks.checkpoint import Fold
+from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk import Disks
 from streamlog.streams.tasks.progress import decode_progress
-from streamlog.streams.tasks.restoring import take_rows
+from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store_signatures import check_meanings
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task import new_store
@@ -46,7 +46,7 @@ EMPTY_POLLS_MAX: Final = 30
 """An update fails after this many consecutive polls, of one second each, that return no records."""
 
 
-class Replica(Fold):
+class Replica(LoggedStore):
     """A copy of one partition of a store.
 
     Attributes:
@@ -81,7 +81,7 @@ class Replicas:
             return self.topic in self.cluster.topics
         return bool(self.cluster.consumer_group(self._program.name).offsets())
 
-    def update(self, local: Mapping[int, Fold], is_owner: bool) -> list[Store]:
+    def update(self, local: Mapping[int, LoggedStore], is_owner: bool) -> list[Store]:
         """Return an up-to-date store for each partition, in partition order.
 
         Args:
@@ -145,7 +145,7 @@ class Replicas:
         committed = self.cluster.consumer_group(self._program.name).offsets()
         return {number: committed.get(TopicPartition(self.topic, number), 0) for number in ends}
 
-    def _is_unchanged(self, fold: Fold, end: int) -> bool:
+    def _is_unchanged(self, fold: LoggedStore, end: int) -> bool:
         """Return whether the log has no committed record that a task's store lacks.
 
         The task's own commit marker may follow its last record. A transaction of another process takes at

@@ -13,17 +13,17 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.record import TopicPartition
 from streamlog.streams.tasks.input_delay import InputDelay
-from streamlog.streams.tasks.intake import Buffer, Frontier, Taken, take_all, take_in_order
+from streamlog.streams.tasks.intake import Frontier, PartitionBuffer, TakenRecords, take_all, take_in_order
 from streamlog.streams.tasks.progress import Progress, SavedTime
-from streamlog.streams.tasks.reordering import ReorderBuffer
+from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
-    from streamlog.streams.rows.timing import Timing
+    from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.rows.topology import Subtopology
-    from streamlog.streams.running.reader import Reader
+    from streamlog.streams.running.reader import InputReader
     from streamlog.streams.tasks.task import Task
     from streamlog.streams.tasks.task_time import IdleTimeouts
 
@@ -42,7 +42,7 @@ class Scheduler:
     def __init__(
         self,
         timing: Timing,
-        reader: Reader,
+        reader: InputReader,
         partitions_of: Callable[[Iterable[str]], list[TopicPartition]],
         program: Program,
     ) -> None:
@@ -62,7 +62,7 @@ class Scheduler:
 
     def take(
         self, tasks: Tasks, limit: int, wall_ms: int, timeouts: IdleTimeouts
-    ) -> dict[TopicPartition, Taken] | None:
+    ) -> dict[TopicPartition, TakenRecords] | None:
         """Take up to `limit` records for each subtopology, and set the watermarks of the tasks.
 
         Return None if a rebalance interrupted this, in which case the caller should try again.
@@ -81,7 +81,7 @@ class Scheduler:
         watermarks = {
             topic: self._advance(topic, upstream, wall_ms, timeouts) for topic in timing.watermarked
         }
-        taken: dict[TopicPartition, Taken] = {}
+        taken: dict[TopicPartition, TakenRecords] = {}
         for plan in timing.plans:
             if plan in timing.merged:
                 taken |= self._take_merged(plan, unread, bounds, limit, wall_ms)
@@ -200,7 +200,7 @@ class Scheduler:
         bounds: Mapping[TopicPartition, int],
         limit: int,
         wall_ms: int,
-    ) -> dict[TopicPartition, Taken]:
+    ) -> dict[TopicPartition, TakenRecords]:
         ranks, paused = self._timing.ranks, self._paused_tasks(plan)
         buffers = {
             tp: buffer
@@ -226,8 +226,12 @@ class Scheduler:
         return take_in_order(buffers, times, min(frontiers, default=None), ranks, limit)
 
     def _take_reference_rows(
-        self, buffers: Mapping[TopicPartition, Buffer], unread: set[TopicPartition], limit: int, wall_ms: int
-    ) -> dict[TopicPartition, Taken] | None:
+        self,
+        buffers: Mapping[TopicPartition, PartitionBuffer],
+        unread: set[TopicPartition],
+        limit: int,
+        wall_ms: int,
+    ) -> dict[TopicPartition, TakenRecords] | None:
         """Take the rows of tables that were loaded for a replay of old events, or return None if there are none.
 
         By event time, such rows would follow all events and match none. They are ordered by the time at which

@@ -5,17 +5,26 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Move, Node, Operate, StoreSpec, looks_at
+from streamlog.streams.rows.topology import (
+    EACH,
+    OLDS,
+    VALUES,
+    Node,
+    Operate,
+    RepartitionNode,
+    StoreSpec,
+    looks_at,
+)
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
-from streamlog.streams.steps.aggregating import Aggregate, Spec, needs_each
-from streamlog.streams.steps.combining import Combine, CombineChanges
+from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
+from streamlog.streams.steps.local_aggregate import LocalAggregate, LocalTableAggregate
 from streamlog.streams.steps.partials import receive_partials, send_partials
 from streamlog.streams.steps.sessions import KeyWindows
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
-    from streamlog.streams.rows.expressions import Column
+    from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.stream import Stream
@@ -27,17 +36,17 @@ def add_aggregation(
     of: Stream[Any, Any] | Table[Any, Any],
     name: str,
     aggregates: Aggregates,
-    key: Column | None,
+    key: ColumnFunction | None,
     key_format: Format,
     windows: Windows | None,
     *,
     late: str | None = None,
-    start: Column | None = None,
+    start: ColumnFunction | None = None,
     counter: int | None = None,
     is_net: bool = False,
     is_local: bool = False,
 ) -> Table[Any, Any]:
-    """Aggregate a stream or table. The arguments are described in `Spec`.
+    """Aggregate a stream or table. The arguments are described in `AggregationSpec`.
 
     Args:
         name: The name of the store, and of the repartition topic.
@@ -47,7 +56,9 @@ def add_aggregation(
     """
     program = of.program
     format = aggregates.store_format(program.format("json", "value"))
-    spec = Spec(aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter)
+    spec = AggregationSpec(
+        aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter
+    )
     program.aggregates[name], program.results[name] = aggregates, aggregates.results
     if late is not None:
         program.outputs.setdefault(late, None)
@@ -55,14 +66,14 @@ def add_aggregation(
 
     def open_first(task: Task) -> Operate:
         (parent,) = last.parents
-        is_here = not isinstance(parent, Move) or parent.is_inline
+        is_here = not isinstance(parent, RepartitionNode) or parent.is_inline
         store = task.store(spec.store) if is_here else None
-        kind = CombineChanges if is_table else Combine
+        kind = LocalTableAggregate if is_table else LocalAggregate
         return kind(spec, task, first, store, needs_each(program.topology.nodes, last))
 
     def open_last(task: Task) -> Operate:
         emits_each = needs_each(program.topology.nodes, last)
-        return (aggregate_by_key if has_key_windows else Aggregate)(spec, task, last, emits_each)
+        return (aggregate_by_key if has_key_windows else GlobalAggregate)(spec, task, last, emits_each)
 
     parent = first = program.add(_first_node(of.node, spec, is_table, is_net, open_first))
     if (key is not None or of.is_moved) and not is_local:
@@ -88,15 +99,15 @@ def close_together(program: Program, aggregate: Node) -> None:
     results of all tasks would then get those of an idle partition too late.
     """
     (first,), store, nodes = aggregate.parents, aggregate.store, program.topology.nodes
-    if not isinstance(first, Move) and store is not None:
+    if not isinstance(first, RepartitionNode) and store is not None:
         program.check_not_running("group_by")
         aggregate.parents = (_move(first, store, program.aggregates[store.name]),)
         nodes.insert(nodes.index(aggregate), aggregate.parents[0])
 
 
-def _move(first: Node, store: StoreSpec, aggregates: Aggregates) -> Move:
+def _move(first: Node, store: StoreSpec, aggregates: Aggregates) -> RepartitionNode:
     """Return the step that sends partial aggregates to the tasks of their keys."""
-    return Move(
+    return RepartitionNode(
         first,
         store.name,
         send=partial(send_partials, aggregates),
@@ -105,7 +116,7 @@ def _move(first: Node, store: StoreSpec, aggregates: Aggregates) -> Move:
     )
 
 
-def _first_node(parent: Node, spec: Spec, is_table: bool, is_net: bool, open: Any) -> Node:
+def _first_node(parent: Node, spec: AggregationSpec, is_table: bool, is_net: bool, open: Any) -> Node:
     """Return the node of the first half, which runs before any repartitioning."""
     detail = ", ".join(str(part) for part in (spec.key, spec.windows) if part is not None)
     if is_table:

@@ -9,10 +9,10 @@ from collections.abc import Callable, Iterator
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, add_step
-from streamlog.streams.steps.regrouping import Regrouped
 from streamlog.streams.tasks.deadlines import FOREVER
 
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 HASHED_BYTES: Final = 32
 """The size of a hash. Only shorter groups are stored as they are, so the two forms cannot be confused."""
 _NO_DEADLINE: Final = b"-"
-Identify = Callable[[Rows], list[Any]]
+Identify = Callable[[RowBatch], list[Any]]
 
 
 class Distinct(KeyedStep):
@@ -35,14 +35,14 @@ class Distinct(KeyedStep):
         if self._lifetime.is_limited:
             self.deadlines.extend((key, int(state)) for key, state in entries if state != _NO_DEADLINE)
 
-    def __call__(self, rows: Rows | None) -> Rows | None:
+    def __call__(self, rows: RowBatch | None) -> RowBatch | None:
         self.index_restored()
         firsts = self._firsts(rows) if rows else None
         expired = self.deadlines.pop(self.store.catch_up())
         self.put(expired, [None] * len(expired))
         return firsts
 
-    def _firsts(self, rows: Rows) -> Rows | None:
+    def _firsts(self, rows: RowBatch) -> RowBatch | None:
         lifetime = self._lifetime
         deadlines = lifetime.deadlines(rows.keys, rows.shown, rows.timestamps)
         if lifetime.until is not None:
@@ -76,7 +76,7 @@ class Distinct(KeyedStep):
 
 
 def distinct(
-    rows: Regrouped, store: str, detail: str, lifetime: Lifetime, identify: Identify | None = None
+    rows: KeyedInput, store: str, detail: str, lifetime: Lifetime, identify: Identify | None = None
 ) -> Node:
     """Add a deduplication to the topology.
 

@@ -13,10 +13,10 @@ from heapq import heappop, heappush
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from streamlog.streams.rows.rows import Rows, running_max
+from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.topology import OLDS, Node
-from streamlog.streams.steps.aggregating import Spec, report_late
-from streamlog.streams.steps.partials import Single
+from streamlog.streams.steps.global_aggregate import AggregationSpec, report_late
+from streamlog.streams.steps.partials import RowPartial
 from streamlog.streams.steps.sessions import KeyWindows, Span, session, span_key
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
@@ -29,7 +29,7 @@ Update = tuple[bytes, Span, Any, Any, int, int]
 """A window's key and span, its new and old state, the update's timestamp, and its position in the batch."""
 
 
-def aggregate_by_key(spec: Spec, task: Task, node: Node, emits_each: bool) -> AggregateByKey:
+def aggregate_by_key(spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> AggregateByKey:
     """Return the operator for an aggregation over session or sliding windows."""
     assert isinstance(spec.windows, KeyWindows)
     return (AggregateSliding if spec.windows.overlap else AggregateSessions)(spec, task, node, emits_each)
@@ -38,14 +38,14 @@ def aggregate_by_key(spec: Spec, task: Task, node: Node, emits_each: bool) -> Ag
 class AggregateByKey:
     """The base class of the operators that add records to a `KeyWindowStore` and emit the changed windows."""
 
-    def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
+    def __init__(self, spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> None:
         assert isinstance(spec.windows, KeyWindows)
         self._spec, self._task, self._windows, self._aggregates = spec, task, spec.windows, spec.aggregates
         self._store: KeyWindowStore = task.store(spec.store)
         self._emits_each, self._wants_olds = emits_each, OLDS in node.wanted
         self._updates: list[Update] = []
 
-    def __call__(self, singles: Sequence[Single]) -> Rows | None:
+    def __call__(self, singles: Sequence[RowPartial]) -> RowBatch | None:
         store = self._store
         timestamps = [one.timestamp for one in singles]
         times = running_max(timestamps, store.next_now_ms)
@@ -66,9 +66,11 @@ class AggregateByKey:
         keys, spans, states, olds, timestamps, order = (list(column) for column in zip(*updates, strict=True))
         results = self._aggregates.results
         before = results(olds) if self._wants_olds else None
-        return Rows(list(map(span_key, keys, spans)), results(states), None, timestamps, order, before)
+        return RowBatch(list(map(span_key, keys, spans)), results(states), None, timestamps, order, before)
 
-    def _add_all(self, singles: Sequence[Single], timestamps: list[int], times: list[int]) -> list[Single]:
+    def _add_all(
+        self, singles: Sequence[RowPartial], timestamps: list[int], times: list[int]
+    ) -> list[RowPartial]:
         """Add records, given the stream time at each. Return those that are too late for all their windows."""
         raise NotImplementedError
 
@@ -87,13 +89,15 @@ class AggregateSessions(AggregateByKey):
     extend the same session.
     """
 
-    def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
+    def __init__(self, spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> None:
         super().__init__(spec, task, node, emits_each)
         self._defers = self._aggregates.has_lists and not self._emits_each
         self._deferred: dict[bytes, tuple[Entry, list[Any], int]] = {}
         """By key: a stored session, the partials that its state still lacks, and the last one's position."""
 
-    def _add_all(self, singles: Sequence[Single], timestamps: list[int], times: list[int]) -> list[Single]:
+    def _add_all(
+        self, singles: Sequence[RowPartial], timestamps: list[int], times: list[int]
+    ) -> list[RowPartial]:
         if self._emits_each or len(singles) == 1:
             pairs = zip(singles, times, strict=True)
             return [one for one, now_ms in pairs if not self._add(one, one.timestamp, now_ms)]
@@ -104,7 +108,7 @@ class AggregateSessions(AggregateByKey):
         for (_, start_ms, end_ms, first, last), partial in zip(runs, partials, strict=True):
             one = singles[first]
             if not self._add(
-                Single(one.key, start_ms, singles[last].order, (), partial), end_ms, times[first]
+                RowPartial(one.key, start_ms, singles[last].order, (), partial), end_ms, times[first]
             ):
                 late.append(one)
         return late
@@ -136,7 +140,7 @@ class AggregateSessions(AggregateByKey):
             groups.append(run[0])
         return groups, runs
 
-    def _add(self, single: Single, end_ms: int, now_ms: int) -> bool:
+    def _add(self, single: RowPartial, end_ms: int, now_ms: int) -> bool:
         """Add a run that starts at the record's timestamp. Return False if it is late."""
         store, windows, key, start_ms = self._store, self._windows, single.key, single.timestamp
         gap_ms = windows.size_ms
@@ -193,17 +197,19 @@ class AggregateSliding(AggregateByKey):
     record is handled separately only if every update is needed, or if one of its windows has closed.
     """
 
-    def __init__(self, spec: Spec, task: Task, node: Node, emits_each: bool) -> None:
+    def __init__(self, spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> None:
         super().__init__(spec, task, node, emits_each)
         self._deferred: dict[bytes, dict[int, Entry]] = {}
         """The changed entries that are not in the store yet, by key and timestamp."""
         self._positions: dict[bytes, int] = {}
         """The position of the last record of each key in `_deferred`."""
 
-    def _add_all(self, singles: Sequence[Single], timestamps: list[int], times: list[int]) -> list[Single]:
+    def _add_all(
+        self, singles: Sequence[RowPartial], timestamps: list[int], times: list[int]
+    ) -> list[RowPartial]:
         return [one for one, now_ms in zip(singles, times, strict=True) if not self._add(one, now_ms)]
 
-    def _add(self, single: Single, now_ms: int) -> bool:
+    def _add(self, single: RowPartial, now_ms: int) -> bool:
         """Add a record at the given stream time. Return False if it is too late for all of its windows."""
         windows, key, timestamp = self._windows, single.key, single.timestamp
         has_closed_window = windows.closes_ms(timestamp) <= now_ms
@@ -284,7 +290,7 @@ class ClosingByKey:
         self._last_end_ms = -1
         self._restore_count = 0
 
-    def __call__(self, rows: Rows | None) -> tuple[list[Any], list[Any], list[int]]:
+    def __call__(self, rows: RowBatch | None) -> tuple[list[Any], list[Any], list[int]]:
         """Apply the batch's updates, and return the keys, results and ends of the windows that have closed."""
         self._load_restored()
         for key, result in () if rows is None else zip(rows.keys, rows.shown, strict=True):

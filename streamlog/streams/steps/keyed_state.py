@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from streamlog.streams.rows.batch import RowBatch, has_none, running_max
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.rows import Rows, has_none, running_max
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.tasks.deadlines import FOREVER, Deadlines
 from streamlog.streams.tasks.store import Store
 
 if TYPE_CHECKING:
-    from streamlog.streams.steps.regrouping import Regrouped
+    from streamlog.streams.steps.key_by import KeyedInput
     from streamlog.streams.tasks.task import Task
 
 
@@ -93,7 +93,7 @@ class KeyedStep:
         store.observe(times[-1])
         return times if times[-1] <= limit_ms else [min(time, limit_ms) for time in times]
 
-    def in_time(self, rows: Rows, deadlines: list[int]) -> tuple[Rows, list[int]]:
+    def in_time(self, rows: RowBatch, deadlines: list[int]) -> tuple[RowBatch, list[int]]:
         """Drop and report the rows that arrive after their deadline. Return the others and their deadlines."""
         times = self.stream_times(rows.timestamps)
         if min(deadlines) >= times[-1]:
@@ -122,7 +122,7 @@ class UpdatingStep(KeyedStep):
         """Remove the state of the items whose deadlines have passed."""
         self.put(items, [None] * len(items))
 
-    def __call__(self, *inputs: Rows | None) -> Rows | None:
+    def __call__(self, *inputs: RowBatch | None) -> RowBatch | None:
         self.index_restored()
         all_updates, timestamps, order = Updates([], [], []), list[int](), list[int]()
         for some, position in self._batches([rows or None for rows in inputs]):
@@ -135,9 +135,9 @@ class UpdatingStep(KeyedStep):
             order += [position] * len(updates.keys)
         self.expire(self.deadlines.pop(self.store.catch_up()))
         keys, olds, afters = all_updates
-        return Rows(keys, afters, None, timestamps, order, olds) if keys else None
+        return RowBatch(keys, afters, None, timestamps, order, olds) if keys else None
 
-    def _batches(self, inputs: list[Rows | None]) -> Iterator[tuple[list[Rows | None], int]]:
+    def _batches(self, inputs: list[RowBatch | None]) -> Iterator[tuple[list[RowBatch | None], int]]:
         given = [rows for rows in inputs if rows is not None]
         if EACH not in self.node.wanted:
             if given:
@@ -149,7 +149,7 @@ class UpdatingStep(KeyedStep):
 
 def add_step(
     kind: str,
-    inputs: Sequence[Regrouped],
+    inputs: Sequence[KeyedInput],
     open: Callable[[Task, Node], Operate],
     *,
     store: str,

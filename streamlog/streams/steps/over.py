@@ -14,13 +14,13 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.ordering import Order
-from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.sort_order import SortOrder
 from streamlog.streams.rows.topology import Node, Operate
+from streamlog.streams.steps.group_rows import GroupInput, SortedChanges, SortedStep
+from streamlog.streams.steps.key_by import KeyedInput, composite_key
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, Updates, add_step
-from streamlog.streams.steps.members import Input, Reordering, SortedStep
-from streamlog.streams.steps.regrouping import Regrouped, composite_key
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -30,7 +30,7 @@ _unpack: Final = msgspec.msgpack.Decoder(tuple[int, bytes | None, list[bytes]]).
 """Converts the state of a stream's group to its deadline, its summary and its serialized rows."""
 
 
-class Part(msgspec.Struct):
+class GroupSlice(msgspec.Struct):
     """Consecutive rows of one group, in order.
 
     Attributes:
@@ -45,17 +45,17 @@ class Part(msgspec.Struct):
     summary: Any = None
 
 
-class Functions(Protocol):
+class OverFunctions(Protocol):
     """Window functions that share a sort order."""
 
-    order: Order
+    order: SortOrder
     reach: tuple[int | None, int | None]
     """The numbers of earlier and of later rows that a result depends on. None means any number."""
 
-    def results(self, parts: list[Part]) -> list[Any]:
+    def results(self, parts: list[GroupSlice]) -> list[Any]:
         """Return the result row for each wanted row of each part."""
 
-    def advance(self, parts: list[Part]) -> list[Any]:
+    def advance(self, parts: list[GroupSlice]) -> list[Any]:
         """Return the same, and move the rows that no later row needs from each part to its summary."""
 
 
@@ -63,7 +63,7 @@ class StreamOver(KeyedStep):
     """The operator for a stream whose batches never contain a row that sorts before an earlier batch."""
 
     def __init__(
-        self, task: Task, node: Node, rows: Regrouped, functions: Functions, lifetime: Lifetime
+        self, task: Task, node: Node, rows: KeyedInput, functions: OverFunctions, lifetime: Lifetime
     ) -> None:
         super().__init__(task, node)
         self._format, self._functions, self._lifetime = rows.format, functions, lifetime
@@ -73,14 +73,14 @@ class StreamOver(KeyedStep):
         if self._lifetime.is_limited:
             self.deadlines.extend((group, _unpack(state)[0]) for group, state in entries)
 
-    def __call__(self, rows: Rows | None) -> Rows | None:
+    def __call__(self, rows: RowBatch | None) -> RowBatch | None:
         self.index_restored()
         results = self._apply(rows.at(self._functions.order.indexes(rows.shown))) if rows else None
         expired = self.deadlines.pop(self.store.catch_up())
         self.put(expired, [None] * len(expired))
         return results
 
-    def _apply(self, rows: Rows) -> Rows:
+    def _apply(self, rows: RowBatch) -> RowBatch:
         values = rows.shown
         by_group: dict[Any, list[int]] = {}
         for index, group in enumerate(rows.keys):
@@ -91,7 +91,7 @@ class StreamOver(KeyedStep):
         ]
         earlier = iter(self._format.decode([data for _, _, own in states for data in own]))
         parts = [
-            Part(
+            GroupSlice(
                 [*islice(earlier, len(own)), *map(values.__getitem__, new)],
                 len(own),
                 len(own) + len(new),
@@ -116,18 +116,20 @@ class StreamOver(KeyedStep):
         if self._lifetime.is_limited:
             self.deadlines.extend(zip(groups, ends, strict=True))
         order = [self.task.last_order] * len(rows)
-        return Rows(rows.keys, list(map(results.__getitem__, range(len(rows)))), None, rows.timestamps, order)
+        return RowBatch(
+            rows.keys, list(map(results.__getitem__, range(len(rows)))), None, rows.timestamps, order
+        )
 
 
 class TableOver(SortedStep):
     """The operator for rows that can arrive in any order, or be updated."""
 
-    def __init__(self, task: Task, node: Node, input: Input, functions: Functions) -> None:
+    def __init__(self, task: Task, node: Node, input: GroupInput, functions: OverFunctions) -> None:
         super().__init__(task, node, input, functions.order)
         self._functions = functions
 
     def apply(self, *inputs: Any) -> Updates:
-        parts: list[Part] = []
+        parts: list[GroupSlice] = []
         wanted: list[tuple[bytes, list[bytes], list[bytes]]] = []
         for change in self.reorderings(inputs[0]):
             (old, old_ids), (new, new_ids) = self._affected(change)
@@ -144,7 +146,7 @@ class TableOver(SortedStep):
                 updates.add(composite_key(group, id), row, None)
         return updates
 
-    def _affected(self, change: Reordering) -> list[tuple[Part, list[bytes]]]:
+    def _affected(self, change: SortedChanges) -> list[tuple[GroupSlice, list[bytes]]]:
         """Apply a change. Return the rows whose results it can affect, before and after it, with their IDs."""
         keys, changed = change.sorted, change.removed + change.added
         before, after = (len(keys) if rows is None else rows for rows in self._functions.reach)
@@ -157,20 +159,20 @@ class TableOver(SortedStep):
         new_ids = [key[-1] for key in keys[start : len(keys) - unused]]
         found = []
         for rows, ids in zip(self.rows_of(change, old_ids, new_ids), (old_ids, new_ids), strict=True):
-            part = Part(rows, first - start, len(rows) - unaffected + unused)
+            part = GroupSlice(rows, first - start, len(rows) - unaffected + unused)
             found.append((part, ids[part.first : part.last]))
         return found
 
 
 def over(
-    rows: Regrouped, functions: Functions, store: str, detail: str, lifetime: Lifetime, is_in_order: bool
+    rows: KeyedInput, functions: OverFunctions, store: str, detail: str, lifetime: Lifetime, is_in_order: bool
 ) -> Node:
     """Add window functions to the topology. The result is a stream if `is_in_order`, and otherwise a table."""
 
     def open(task: Task, node: Node) -> Operate:
         if is_in_order:
             return StreamOver(task, node, rows, functions, lifetime)
-        return TableOver(task, node, Input(rows, lifetime), functions)
+        return TableOver(task, node, GroupInput(rows, lifetime), functions)
 
     return add_step(
         "over", [rows], open, store=store, detail=detail, lifetimes=[lifetime], is_table=not is_in_order

@@ -21,13 +21,13 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Bytes
-from streamlog.streams.rows.groupwise import number_keys
-from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.group_reduce import number_keys
 from streamlog.streams.rows.topology import Operate
-from streamlog.streams.steps.aggregates import packing
-from streamlog.streams.steps.aggregates.several import Aggregates, Columns
-from streamlog.streams.tasks.task import Send
+from streamlog.streams.steps.aggregates import partial_codec
+from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
+from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -37,7 +37,7 @@ Read = tuple[bytes | None, bytes | None, int]
 NO_WINDOW: Final = (None,)
 
 
-class Part(NamedTuple):
+class WindowPartials(NamedTuple):
     """A batch's partials for one window. The keys are unique."""
 
     start_ms: int | None
@@ -51,7 +51,7 @@ class Part(NamedTuple):
     """The partials of a single aggregate as a mapping, if one exists already."""
 
 
-class Single(msgspec.Struct, gc=False):
+class RowPartial(msgspec.Struct, gc=False):
     """The partial that one row adds, or the one that it retracts."""
 
     key: bytes
@@ -65,7 +65,7 @@ class Single(msgspec.Struct, gc=False):
     """The record itself, if late records are written to a topic."""
 
 
-def merged(aggregates: Aggregates, start_ms: int | None, parts: Sequence[Part]) -> Part:
+def merged(aggregates: Aggregates, start_ms: int | None, parts: Sequence[WindowPartials]) -> WindowPartials:
     """Combine Parts, in order, into one for the given window. Their keys may repeat."""
     numbers: dict[bytes, int] = {}
     groups = [number_keys(numbers, part.keys) for part in parts]
@@ -79,13 +79,15 @@ def merged(aggregates: Aggregates, start_ms: int | None, parts: Sequence[Part]) 
         return aggregates.combined(own, len(numbers), columns)
 
     added, removed = combined([part.added for part in parts]), combined([part.removed for part in parts])
-    return Part(start_ms, list(numbers), added or [], max(part.newest_ms for part in parts), removed)
+    return WindowPartials(
+        start_ms, list(numbers), added or [], max(part.newest_ms for part in parts), removed
+    )
 
 
-def part_of(aggregates: Aggregates, start_ms: int | None, singles: Sequence[Single]) -> Part:
+def part_of(aggregates: Aggregates, start_ms: int | None, singles: Sequence[RowPartial]) -> WindowPartials:
     """Combine the Singles of one window, in order."""
     removed = [one.removed for one in singles]
-    part = Part(
+    part = WindowPartials(
         start_ms,
         [one.key for one in singles],
         aggregates.as_columns([one.added for one in singles]),
@@ -101,7 +103,7 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[list[int | None], Any, Any, Read 
 
 def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
     """Return a function that writes partials to a repartition topic, under their keys."""
-    packer = packing.Packing(aggregates)
+    packer = partial_codec.PartialCodec(aggregates)
 
     def packed(partials: list[Any]) -> list[Any]:
         return (
@@ -110,17 +112,17 @@ def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
             else list(map(packer.packed, partials))
         )
 
-    def of_singles(singles: Sequence[Single]) -> Bytes:
+    def of_singles(singles: Sequence[RowPartial]) -> Bytes:
         added, removed = packed([one.added for one in singles]), packed([one.removed for one in singles])
         starts, reads = [one.starts for one in singles], [one.read for one in singles]
         return list(map(_encode, zip(starts, added, removed, reads, strict=True)))
 
-    def of_part(part: Part) -> tuple[list[Any], Bytes]:
+    def of_part(part: WindowPartials) -> tuple[list[Any], Bytes]:
         starts, added = (part.start_ms,), aggregates.as_rows(part.added)
         removed = [None] * len(added) if part.removed is None else aggregates.as_rows(part.removed)
         if packer.are_plain([*part.added, *(part.removed or ())]):
             whole = list(map(_encode, zip(repeat(starts), added, removed, repeat(None))))
-            if max(map(len, whole)) <= packing.PARTIAL_BYTES_MAX:
+            if max(map(len, whole)) <= partial_codec.PARTIAL_BYTES_MAX:
                 return part.keys, [*whole]
         keys, values = [], []
         for key, new, old in zip(part.keys, added, removed, strict=True):
@@ -136,9 +138,9 @@ def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
         return keys, [*values]
 
     def send(given: Sequence[Any]) -> None:
-        if isinstance(given[0], Single):
+        if isinstance(given[0], RowPartial):
             times = [one.timestamp for one in given]
-            task.sends.append(Send(topic, [one.key for one in given], of_singles(given), times))
+            task.sends.append(OutputRecords(topic, [one.key for one in given], of_singles(given), times))
             return
         keys: list[Any] = []
         values: Bytes = []
@@ -148,21 +150,21 @@ def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
             keys += own_keys
             values += own_values
             timestamps += [part.newest_ms] * len(own_keys)
-        task.sends.append(Send(topic, keys, values, timestamps))
+        task.sends.append(OutputRecords(topic, keys, values, timestamps))
 
     return send
 
 
 def receive_partials(aggregates: Aggregates, task: Task) -> Operate:
     """Return a function that reads the records of a repartition topic as Singles."""
-    unpacked = packing.Packing(aggregates).unpacked
+    unpacked = partial_codec.PartialCodec(aggregates).unpacked
 
-    def receive(rows: Rows) -> list[Single]:
+    def receive(rows: RowBatch) -> list[RowPartial]:
         encoded: list[Any] = rows.encoded or []
         starts, added, removed, reads = zip(*map(_decode, encoded), strict=True)
         if aggregates.sent_typed or msgspec.msgpack.Ext in set(map(type, chain(added, removed))):
             added, removed = tuple(map(unpacked, added)), tuple(map(unpacked, removed))
         keys = [key or b"" for key in rows.keys]
-        return list(map(Single, keys, rows.timestamps, rows.order, starts, added, removed, reads))
+        return list(map(RowPartial, keys, rows.timestamps, rows.order, starts, added, removed, reads))
 
     return receive

@@ -10,13 +10,13 @@ import msgspec
 
 from streamlog.errors import SerializationError
 from streamlog.schemas import frames
-from streamlog.streams.rows.expressions import Column
+from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_format
-from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.rows.topology import VALUES, Node, Operate
-from streamlog.streams.steps.computing import computed, filled, kept
-from streamlog.streams.tasks.task import Send
+from streamlog.streams.steps.evaluation import computed, filled, kept
+from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -36,9 +36,11 @@ def schema_sink(
         read_key: The format that the keys have.
         written_key: The format to convert them to, or None to write them as they are.
     """
-    chosen = None if isinstance(topic, str) else Column(topic, "to")
+    chosen = None if isinstance(topic, str) else ColumnFunction(topic, "to")
 
-    def each(task: Task, convert: Callable[[Any], Any], given: list[Any], rows: Rows, *others: Bytes) -> Any:
+    def each(
+        task: Task, convert: Callable[[Any], Any], given: list[Any], rows: RowBatch, *others: Bytes
+    ) -> Any:
         def fill(results: list[Any], values: Any) -> None:
             results.extend(None if value is None else convert(value) for value in values)
 
@@ -52,7 +54,7 @@ def schema_sink(
         encode = (format or written_format()).encode
         return lambda value: encode([value])[0]
 
-    def write(task: Task, name: str, rows: Rows) -> None:
+    def write(task: Task, name: str, rows: RowBatch) -> None:
         values = rows.encoded
         if values is None or converts:
             (values,), rows = each(task, value_encoder(name), rows.shown, rows)
@@ -67,10 +69,10 @@ def schema_sink(
             read_key.bound(name).adopt(frames.with_header_frames(keys, headers, frames.KEY_HEADER))
         if isinstance(format, SchemaFormat):
             values, headers = format.with_id_headers(values, headers)
-        task.sends.append(Send(name, keys, values, rows.timestamps, headers=headers))
+        task.sends.append(OutputRecords(name, keys, values, rows.timestamps, headers=headers))
 
     def open(task: Task) -> Operate:
-        def write_each(rows: Rows) -> None:
+        def write_each(rows: RowBatch) -> None:
             assert chosen is not None
             topics, rows = computed(task, chosen, rows, node)
             for name in dict.fromkeys(topics):

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from streamlog.streams.rows.expressions import Column
+from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_format
-from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import VALUES, Node, Operate
-from streamlog.streams.steps.computing import computed
-from streamlog.streams.tasks.task import Send, written
+from streamlog.streams.steps.evaluation import computed
+from streamlog.streams.tasks.task import OutputRecords, written
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -17,10 +17,10 @@ if TYPE_CHECKING:
 
 def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Node:
     """Create a sink node. If `converts` is true, the values are always serialized again."""
-    chosen = None if isinstance(topic, str) else Column(topic, "to")
+    chosen = None if isinstance(topic, str) else ColumnFunction(topic, "to")
     encode = (format or written_format()).encode
 
-    def stored(task: Task, rows: Rows) -> tuple[Bytes, Rows]:
+    def stored(task: Task, rows: RowBatch) -> tuple[Bytes, RowBatch]:
         if rows.encoded is not None and not converts:
             return rows.encoded, rows
         values = rows.shown
@@ -31,14 +31,14 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
             return encoded, rows
 
     def open(task: Task) -> Operate:
-        def write(rows: Rows) -> None:
+        def write(rows: RowBatch) -> None:
             if rows.changes is not None and not converts:
                 task.sends += written(rows.changes, topic)
                 return
             values, rows = stored(task, rows)
-            task.sends.append(Send(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
+            task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
 
-        def write_each(rows: Rows) -> None:
+        def write_each(rows: RowBatch) -> None:
             assert chosen is not None
             topics, rows = computed(task, chosen, rows, node)
             for name in dict.fromkeys(topics):
@@ -46,7 +46,9 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
                     continue
                 some = rows.where([one == name for one in topics])
                 values, some = stored(task, some)
-                task.sends.append(Send(str(name), some.keys, values, some.timestamps, headers=some.headers))
+                task.sends.append(
+                    OutputRecords(str(name), some.keys, values, some.timestamps, headers=some.headers)
+                )
 
         return write if chosen is None else write_each
 
@@ -61,9 +63,11 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
     return node
 
 
-def computed_one_by_one(task: Task, encode: Any, rows: Rows, step: object) -> tuple[list[list[Any]], Rows]:
+def computed_one_by_one(
+    task: Task, encode: Any, rows: RowBatch, step: object
+) -> tuple[list[list[Any]], RowBatch]:
     """Encode the values individually, to find the ones that cannot be serialized."""
-    from streamlog.streams.steps.computing import filled, kept
+    from streamlog.streams.steps.evaluation import filled, kept
 
     failed: set[int] = set()
 

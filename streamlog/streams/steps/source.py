@@ -4,25 +4,27 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.event_time import TimeRule
-from streamlog.streams.rows.expressions import Column
+from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.rows import Rows
-from streamlog.streams.rows.topology import FIELD, VALUES, Node, Operate, Source, handed_on
-from streamlog.streams.steps.computing import filled, kept
+from streamlog.streams.rows.topology import FIELD, VALUES, Node, Operate, SourceNode, handed_on
+from streamlog.streams.steps.evaluation import filled, kept
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 
-def source(topic: str, format: Format, timestamp: Column | None, max_ahead_ms: int | None = None) -> Node:
+def source(
+    topic: str, format: Format, timestamp: ColumnFunction | None, max_ahead_ms: int | None = None
+) -> Node:
     """Create the step that reads a topic."""
 
     def open(task: Task) -> Operate:
         seen = format_for(format, node.wanted)
         return handed_on if seen is None else lambda rows: decoded(task, seen, rows, node)
 
-    node = Source(
+    node = SourceNode(
         "stream",
         [],
         open,
@@ -45,7 +47,7 @@ def format_for(format: Format, wanted: frozenset[str]) -> Format | None:
     return format.only(names) if names else None
 
 
-def decoded(task: Task, format: Format, rows: Rows, step: object) -> Rows:
+def decoded(task: Task, format: Format, rows: RowBatch, step: object) -> RowBatch:
     """Decode the rows' values, and apply the error policy to those that cannot be decoded."""
     stored = rows.encoded or []
     try:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from streamlog.config.durations import duration_ms
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.formats import written_key
-from streamlog.streams.rows.tagging import IMMUTABLE, copied, is_builtin
+from streamlog.streams.rows.type_tags import IMMUTABLE, copied, is_builtin
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.store import Store

@@ -16,11 +16,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.rows import Rows
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, add_step
-from streamlog.streams.steps.regrouping import Regrouped
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -55,7 +55,7 @@ class TimeOrder(KeyedStep):
             self._next_number = int(key) + 1
         self._waiting.sort(key=_timestamp)
 
-    def __call__(self, rows: Rows | None) -> Rows | None:
+    def __call__(self, rows: RowBatch | None) -> RowBatch | None:
         self.index_restored()
         new: list[Any] = []
         if rows:
@@ -69,7 +69,7 @@ class TimeOrder(KeyedStep):
             return None
         ready.sort(key=_timestamp)
         timestamps, groups, values = map(list, zip(*ready, strict=True))
-        return Rows(groups, values, None, timestamps, [self.task.last_order] * len(ready))
+        return RowBatch(groups, values, None, timestamps, [self.task.last_order] * len(ready))
 
     def _release(self, released_ms: int) -> list[Waiting]:
         """Remove and decode the waiting rows up to a timestamp."""
@@ -96,7 +96,7 @@ class TimeOrder(KeyedStep):
         self._waiting[start:] = sorted(self._waiting[start:] + rows, key=_timestamp)
 
 
-def in_time_order(rows: Regrouped, store: str, grace_ms: int, waits_for_ties: bool) -> Regrouped:
+def in_time_order(rows: KeyedInput, store: str, grace_ms: int, waits_for_ties: bool) -> KeyedInput:
     """Add the step that sorts a stream. Rows that are more than `grace_ms` older than stream time are late.
 
     If `waits_for_ties` is true, all rows with the same timestamp are released together, one millisecond later.

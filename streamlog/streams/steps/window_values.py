@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.rows import Rows
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
 from streamlog.streams.rows.windows import Windows, WindowValue
 from streamlog.streams.tasks.store import WINDOW_MARK
@@ -31,11 +31,11 @@ def window_values(table: Table[Any, Any]) -> Stream[Any, WindowValue]:
         )
 
     def open(task: Task) -> Operate:
-        def operate(rows: Rows) -> Rows:
+        def operate(rows: RowBatch) -> RowBatch:
             pairs = [
                 _split(key or b"", value, windows) for key, value in zip(rows.keys, rows.shown, strict=True)
             ]
-            return Rows(
+            return RowBatch(
                 [key for key, _ in pairs], [one for _, one in pairs], None, rows.timestamps, rows.order
             )
 

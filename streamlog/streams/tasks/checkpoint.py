@@ -35,7 +35,7 @@ from streamlog.errors import (
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.tasks.large_values import LargeValues
-from streamlog.streams.tasks.store import Change
+from streamlog.streams.tasks.store import ChangelogRecords
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping
@@ -56,7 +56,7 @@ RENEWED_MS: Final = 6 * 3_600_000
 PROCESSES_MAX: Final = 64
 
 
-class Head(msgspec.Struct, frozen=True, array_like=True):
+class CheckpointHeader(msgspec.Struct, frozen=True, array_like=True):
     """The description of a checkpoint."""
 
     topic_id: str
@@ -66,7 +66,7 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
     now_ms: int
     """The highest timestamp that the store had seen."""
     ages: list[tuple[int, int]]
-    """See `Fold.ages`."""
+    """See `LoggedStore.ages`."""
     blocks: int
     made_ms: int
     """The wall-clock time, which is also what the retention of tombstones is measured in."""
@@ -75,11 +75,11 @@ class Head(msgspec.Struct, frozen=True, array_like=True):
 
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_head: Final = msgspec.msgpack.Decoder(Head).decode
-_block: Final = msgspec.msgpack.Decoder(Change).decode
+_head: Final = msgspec.msgpack.Decoder(CheckpointHeader).decode
+_block: Final = msgspec.msgpack.Decoder(ChangelogRecords).decode
 
 
-class Fold:
+class LoggedStore:
     """A task's store and its position in its log, which is a changelog or a table's source topic."""
 
     __slots__ = (
@@ -107,9 +107,9 @@ class Fold:
     def __repr__(self) -> str:
         return f"<Fold of {self.place} up to {self.next_offset}>"
 
-    def changes(self, cluster: Cluster) -> list[Change]:
+    def changes(self, cluster: Cluster) -> list[ChangelogRecords]:
         """Return the records to write to the changelog for the current batch. Call this once per batch."""
-        changes: list[Change] = self.store.changes()
+        changes: list[ChangelogRecords] = self.store.changes()
         if self.spec.format.is_small:
             return changes
         limit = partial(_message_bytes_max, cluster, self.place.topic)
@@ -166,7 +166,7 @@ class Checkpoints:
         self._opened: StateStore | None = None
         self._is_off = False
 
-    def load(self, fold: Fold, first_offset: int, end_offset: int) -> int:
+    def load(self, fold: LoggedStore, first_offset: int, end_offset: int) -> int:
         """Fill a store from its checkpoint, if there is one, and return the offset to read its log from."""
         opened = self._open() if end_offset - first_offset >= LEAST_RECORDS else None
         if opened is None:
@@ -194,13 +194,13 @@ class Checkpoints:
         fold.large_values.live = head.fragments
         return max(first_offset, head.next_offset)
 
-    def keep_up(self, fold: Fold) -> None:
+    def keep_up(self, fold: LoggedStore) -> None:
         """Write a checkpoint if the log has grown by the size of the store, or if the last one is old."""
         has_grown = fold.grown >= LEAST_RECORDS and fold.grown >= len(fold.store)
         if has_grown or self._is_old(fold):
             self.save(fold)
 
-    def save(self, fold: Fold) -> None:
+    def save(self, fold: LoggedStore) -> None:
         """Write a checkpoint, unless the last one is almost up to date or it would only copy the log."""
         if not getattr(fold.store, "needs_checkpoints", True):
             return
@@ -232,11 +232,11 @@ class Checkpoints:
         if opened is not None:
             opened.close()
 
-    def _records(self, fold: Fold, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+    def _records(self, fold: LoggedStore, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
         number = 0
         for number, change in enumerate(fold.store.records(BLOCK_RECORDS), 1):
             yield prefix + _number(number), _encode(change)
-        head = Head(
+        head = CheckpointHeader(
             self._topic_id(fold),
             fold.spec.format.name,
             fold.next_offset,
@@ -248,13 +248,13 @@ class Checkpoints:
         )
         yield prefix + _number(0), _encode(head)
 
-    def _is_old(self, fold: Fold) -> bool:
+    def _is_old(self, fold: LoggedStore) -> bool:
         return 0 < fold.made_ms < self._clock.wall_ms() - RENEWED_MS
 
-    def _tombstone_retention_ms(self, fold: Fold) -> int:
+    def _tombstone_retention_ms(self, fold: LoggedStore) -> int:
         return int(readable_config(self._cluster, fold.place.topic).get("delete.retention.ms", -1))
 
-    def _topic_id(self, fold: Fold) -> str:
+    def _topic_id(self, fold: LoggedStore) -> str:
         return self._cluster.topic(fold.place.topic).topic_id
 
     def _open(self) -> StateStore | None:
@@ -288,7 +288,7 @@ class Checkpoints:
         )
 
 
-def _prefix(fold: Fold) -> bytes:
+def _prefix(fold: LoggedStore) -> bytes:
     return b"%b\0%b" % (fold.spec.name.encode(), _number(fold.place.partition))
 
 

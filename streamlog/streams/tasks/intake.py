@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streamlog._native import speedups
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.rows import running_max
+from streamlog.streams.rows.batch import running_max
 from streamlog.streams.tasks.progress import Progress
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ Frontier = tuple[int, int]
 """A time and a topic's rank. Records that are not available yet may be ordered anywhere after this point."""
 
 
-class Taken(NamedTuple):
+class TakenRecords(NamedTuple):
     """The records of one partition in a batch.
 
     Attributes:
@@ -46,10 +46,10 @@ class Taken(NamedTuple):
     event_times: EventTimes | None = None
 
 
-class Origin:
+class BatchOrigin:
     """Maps the positions in a task's batch to the input records."""
 
-    def __init__(self, parts: Sequence[Taken]) -> None:
+    def __init__(self, parts: Sequence[TakenRecords]) -> None:
         self._parts, self.has_records = parts, bool(parts)
         self._records: dict[int, tuple[Columns, int]] = {}
 
@@ -62,20 +62,20 @@ class Origin:
                 return TopicPartition(columns.topic, columns.partition), columns.offsets[index]
         raise AssertionError(f"no record has position {place}")
 
-    def records(self, places: Sequence[int]) -> Located:
+    def records(self, places: Sequence[int]) -> RecordLocations:
         """Return the records at many positions. Raise KeyError if a position has no record."""
         for columns, order, *_ in self._parts if places else ():
             start = bisect_left(order, places[0])
             if order[start : start + len(places)] == places:
-                return Located([columns], range(start, start + len(places)))
+                return RecordLocations([columns], range(start, start + len(places)))
         if not self._records:
             for part in self._parts:
                 self._records |= {place: (part.columns, index) for index, place in enumerate(part.order)}
         records = [self._records[place] for place in places]
-        return Located([columns for columns, _ in records], [index for _, index in records])
+        return RecordLocations([columns for columns, _ in records], [index for _, index in records])
 
 
-class Located:
+class RecordLocations:
     """The input record of each of some rows, as its columns and its index in them."""
 
     def __init__(self, columns: list[Columns], indexes: Sequence[int]) -> None:
@@ -103,7 +103,7 @@ class Located:
         return Columns(first.topic, first.partition, offsets, headers=headers)
 
 
-class Buffer:
+class PartitionBuffer:
     """The unprocessed records of one partition, in offset order.
 
     Attributes:
@@ -136,7 +136,7 @@ class Buffer:
 
     @property
     def done(self) -> tuple[tuple[int, int, int], ...]:
-        """The records after `first_offset` that have been taken. See `reordering.py`."""
+        """The records after `first_offset` that have been taken. See `reorder_buffer.py`."""
         return ()
 
     @property
@@ -159,7 +159,7 @@ class Buffer:
         """Return the partition's time at each of the next `count` records."""
         return running_max(self._timestamps[:count], self.time_ms)
 
-    def take(self, order: Sequence[int]) -> Taken:
+    def take(self, order: Sequence[int]) -> TakenRecords:
         """Remove and return the first records, one for each position in `order`."""
         columns, event_times, count = self.columns, self._event_times, len(order)
         assert columns is not None
@@ -170,10 +170,12 @@ class Buffer:
                 event_times, self._event_times = event_times.split(count, columns.offsets[-1])
         newest_ms = max((columns.timestamps or (-1,)) if event_times is None else event_times.times)
         self.time_ms = max(self.time_ms, newest_ms)
-        return Taken(columns, order, newest_ms, event_times)
+        return TakenRecords(columns, order, newest_ms, event_times)
 
 
-def take_all(buffers: Mapping[TopicPartition, Buffer], limit: int) -> dict[TopicPartition, Taken]:
+def take_all(
+    buffers: Mapping[TopicPartition, PartitionBuffer], limit: int
+) -> dict[TopicPartition, TakenRecords]:
     """Take up to `limit` records in any order. The partitions share the limit evenly."""
     if len(buffers) == 1:  # the common case, which decides the latency of a single record
         ((tp, buffer),) = buffers.items()
@@ -189,12 +191,12 @@ def take_all(buffers: Mapping[TopicPartition, Buffer], limit: int) -> dict[Topic
 
 
 def take_in_order(
-    buffers: Mapping[TopicPartition, Buffer],
+    buffers: Mapping[TopicPartition, PartitionBuffer],
     times: Mapping[TopicPartition, list[int]],
     frontier: Frontier | None,
     ranks: Mapping[str, int],
     limit: int,
-) -> dict[TopicPartition, Taken]:
+) -> dict[TopicPartition, TakenRecords]:
     """Take up to `limit` records in the order of their times.
 
     Args:
@@ -252,10 +254,10 @@ def merged_places(lists: tuple[list[int], ...]) -> list[list[int]]:
 
 
 def _take_numbered(
-    buffers: Mapping[TopicPartition, Buffer], times: Mapping[TopicPartition, list[int]]
-) -> dict[TopicPartition, Taken]:
+    buffers: Mapping[TopicPartition, PartitionBuffer], times: Mapping[TopicPartition, list[int]]
+) -> dict[TopicPartition, TakenRecords]:
     """Take a record for each time, and number the records of each task. `times` is sorted by rank."""
-    taken: dict[TopicPartition, Taken] = {}
+    taken: dict[TopicPartition, TakenRecords] = {}
     by_task: dict[int, list[TopicPartition]] = {}
     for tp in times:
         by_task.setdefault(tp.partition, []).append(tp)

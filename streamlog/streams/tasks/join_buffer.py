@@ -5,7 +5,7 @@ custom serde stay decoded, because it need not preserve them. The records that a
 as a few changelog records, and are later removed together:
 
     key     <number>B
-    value   a `Block` in MessagePack, or a tombstone once all its records have expired
+    value   a `BufferedBlock` in MessagePack, or a tombstone once all its records have expired
 
 Earlier releases wrote one changelog record for each record. Those are still read, and are trimmed by stream time:
 
@@ -34,7 +34,7 @@ import msgspec
 from streamlog.record import Headers
 from streamlog.streams.rows.formats import Bytes, Format
 from streamlog.streams.tasks.deadlines import FOREVER
-from streamlog.streams.tasks.store import Change
+from streamlog.streams.tasks.store import ChangelogRecords
 from streamlog.streams.tasks.stream_time import StreamTime
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ value_of: Final = attrgetter("value")
 _position: Final = attrgetter("timestamp", "number")
 
 
-class Buffered(msgspec.Struct, gc=False, eq=False, array_like=True):
+class BufferedRecord(msgspec.Struct, gc=False, eq=False, array_like=True):
     """A record in a join buffer.
 
     Attributes:
@@ -63,7 +63,7 @@ class Buffered(msgspec.Struct, gc=False, eq=False, array_like=True):
     value: Any
 
 
-class Unmatched(NamedTuple):
+class UnmatchedRecord(NamedTuple):
     """The side, key and headers of a record that has not found a match yet."""
 
     side: int
@@ -71,7 +71,7 @@ class Unmatched(NamedTuple):
     headers: Headers
 
 
-class Block(msgspec.Struct, eq=False, array_like=True):
+class BufferedBlock(msgspec.Struct, eq=False, array_like=True):
     """Records of one side that were added in the same batch.
 
     Attributes:
@@ -85,13 +85,13 @@ class Block(msgspec.Struct, eq=False, array_like=True):
     side: int
     expires_ms: int
     keys: tuple[bytes, ...]  # unlike lists, such tuples are not visited by the garbage collector
-    records: tuple[Buffered, ...]
+    records: tuple[BufferedRecord, ...]
     unmatched: tuple[tuple[int, Headers], ...] = ()
     settled: tuple[tuple[int, bytes, int, int], ...] = ()
 
 
 _pack: Final = msgspec.msgpack.Encoder().encode
-_unpack_block: Final = msgspec.msgpack.Decoder(Block).decode
+_unpack_block: Final = msgspec.msgpack.Decoder(BufferedBlock).decode
 _unpack_with_headers: Final = msgspec.msgpack.Decoder(tuple[Headers, bytes]).decode
 
 
@@ -118,20 +118,20 @@ class JoinBuffer(StreamTime):
         """
         super().__init__()
         self.disk, self.needs_checkpoints = disk, False
-        self._unmoved: list[Block] = []
+        self._unmoved: list[BufferedBlock] = []
         """The blocks whose values are yet to be moved to disk."""
         self._formats, self._keep_ms, self._reach_ms = [format.exact for format in formats], keep_ms, reach_ms
         self._stays_decoded = [type(format) is Format for format in self._formats]
-        self.sides: tuple[dict[bytes, list[Buffered]], ...] = ({}, {})
+        self.sides: tuple[dict[bytes, list[BufferedRecord]], ...] = ({}, {})
         self._size = 0
-        self._blocks: dict[int, Block] = {}
+        self._blocks: dict[int, BufferedBlock] = {}
         self._expiry: list[tuple[int, int]] = []  # a heap of the blocks that can expire
-        self._unmatched: dict[Buffered, Unmatched] = {}
-        self._deadlines: list[tuple[int, int, Buffered]] = []  # a heap, by deadline and then by arrival
+        self._unmatched: dict[BufferedRecord, UnmatchedRecord] = {}
+        self._deadlines: list[tuple[int, int, BufferedRecord]] = []  # a heap, by deadline and then by arrival
         self._arrivals = count()
         self._next_number = self._first_number = self._lowest_number = 0
         self._settled: list[tuple[int, bytes, int, int]] = []
-        self._changes: list[Change] = []
+        self._changes: list[ChangelogRecords] = []
 
     def __len__(self) -> int:
         return self._size
@@ -140,14 +140,14 @@ class JoinBuffer(StreamTime):
         """Start a batch."""
         self._first_number = self._next_number
 
-    def numbered(self, timestamps: Sequence[int], values: Sequence[Any]) -> list[Buffered]:
+    def numbered(self, timestamps: Sequence[int], values: Sequence[Any]) -> list[BufferedRecord]:
         """Create the next records of the batch. The caller inserts them into `sides`, and later calls `keep`."""
         first, self._next_number = self._next_number, self._next_number + len(values)
-        return list(map(Buffered, timestamps, range(first, self._next_number), values))
+        return list(map(BufferedRecord, timestamps, range(first, self._next_number), values))
 
-    def values(self, records: Sequence[Buffered], sides: Iterable[int]) -> list[Any]:
+    def values(self, records: Sequence[BufferedRecord], sides: Iterable[int]) -> list[Any]:
         """Return the values of some records, given the side of each. Call this before `keep`."""
-        first, decoded = self._first_number, dict[Buffered, Any]()
+        first, decoded = self._first_number, dict[BufferedRecord, Any]()
         older = [pair for pair in dict(zip(records, sides, strict=False)).items() if pair[0].number < first]
         if not older:
             return list(map(value_of, records))
@@ -157,7 +157,9 @@ class JoinBuffer(StreamTime):
                 decoded.update(zip(own, format.decode(self._stored(own)), strict=True))
         return list(map(decoded.get, records, map(value_of, records)))
 
-    def keep(self, side: int, keys: list[bytes], records: list[Buffered], expires_ms: list[int]) -> None:
+    def keep(
+        self, side: int, keys: list[bytes], records: list[BufferedRecord], expires_ms: list[int]
+    ) -> None:
         """Retain records that the batch has inserted, each until a stream time. Remove those past that time.
 
         Raises:
@@ -190,14 +192,16 @@ class JoinBuffer(StreamTime):
             starts = list(range(0, len(records), step))
         for some in map(slice, starts, [*starts[1:], None]):
             own = tuple(keys[some]), tuple(records[some])
-            self._write(Block(self._new_number(), side, max(expires_ms[some]), *own))
+            self._write(BufferedBlock(self._new_number(), side, max(expires_ms[some]), *own))
 
     def end(self) -> None:
         """Finish the batch: write which records were settled, and remove the blocks that have expired."""
         settled, self._settled = self._settled, []
         for start in range(0, len(settled), BLOCK_RECORDS):
             some = tuple(settled[start : start + BLOCK_RECORDS])
-            self._write(Block(self._new_number(), LEFT, self.newest_ms + self._keep_ms, (), (), (), some))
+            self._write(
+                BufferedBlock(self._new_number(), LEFT, self.newest_ms + self._keep_ms, (), (), (), some)
+            )
         keys: Bytes = []
         while self._expiry and self._expiry[0][0] < self.next_now_ms:
             expires_ms, number = heappop(self._expiry)
@@ -206,7 +210,7 @@ class JoinBuffer(StreamTime):
                 if number >= 0:
                     keys.append(b"%dB" % number)
         if keys:
-            self._changes.append(Change(keys, [None] * len(keys), max(0, self.next_now_ms)))
+            self._changes.append(ChangelogRecords(keys, [None] * len(keys), max(0, self.next_now_ms)))
 
     # -- unmatched records -----------------------------------------------------------------------------------
 
@@ -214,19 +218,19 @@ class JoinBuffer(StreamTime):
         """Return whether a match for a record with this timestamp can still arrive in time."""
         return timestamp + self._reach_ms[side] >= self.next_now_ms
 
-    def await_match(self, record: Buffered, unmatched: Unmatched) -> None:
+    def await_match(self, record: BufferedRecord, unmatched: UnmatchedRecord) -> None:
         """Note that a record becomes overdue unless it is settled in time."""
         self._unmatched[record] = unmatched
         deadline_ms = record.timestamp + self._reach_ms[unmatched.side]
         heappush(self._deadlines, (deadline_ms, next(self._arrivals), record))
 
-    def settle(self, record: Buffered) -> None:
+    def settle(self, record: BufferedRecord) -> None:
         """Note that a record has been matched, or has been emitted as unmatched."""
         found = self._unmatched.pop(record, None)
         if found is not None and record.number < self._first_number:
             self._settled.append((found.side, found.key, record.timestamp, record.number))
 
-    def overdue(self) -> Iterator[tuple[Buffered, Unmatched]]:
+    def overdue(self) -> Iterator[tuple[BufferedRecord, UnmatchedRecord]]:
         """Settle and yield the unmatched records that can no longer find a match."""
         while self._deadlines and self._deadlines[0][0] < self.next_now_ms:
             record = heappop(self._deadlines)[2]
@@ -241,7 +245,7 @@ class JoinBuffer(StreamTime):
         self._next_number += 1
         return self._next_number - 1
 
-    def _add(self, block: Block) -> None:
+    def _add(self, block: BufferedBlock) -> None:
         self._blocks[block.number] = block
         if block.expires_ms < FOREVER:
             heappush(self._expiry, (block.expires_ms, block.number))
@@ -256,39 +260,39 @@ class JoinBuffer(StreamTime):
             self.disk.write([(b"%016x" % record.number, record.value) for record in records], [])
             deque(map(setattr, records, repeat("value"), repeat(None)), maxlen=0)
 
-    def _stored(self, records: Sequence[Buffered]) -> Bytes:
+    def _stored(self, records: Sequence[BufferedRecord]) -> Bytes:
         """Return the bytes of some records."""
         disk = self.disk
         if disk is None:
             return list(map(value_of, records))
         return [disk.get(b"%016x" % one.number) if one.value is None else one.value for one in records]
 
-    def _write(self, block: Block) -> None:
+    def _write(self, block: BufferedBlock) -> None:
         self._add(block)
         self._changes.append(self._encoded(block))
 
-    def _encoded(self, block: Block) -> Change:
+    def _encoded(self, block: BufferedBlock) -> ChangelogRecords:
         found = map(self._unmatched.get, block.records) if self._unmatched else ()
         unmatched = tuple((index, one.headers) for index, one in enumerate(found) if one is not None)
-        records: Sequence[Buffered] = block.records
+        records: Sequence[BufferedRecord] = block.records
         if records and self._stays_decoded[block.side]:
             records = list(map(copy, records))
             _convert(records, self._formats[block.side].encode)
         elif self.disk is not None:
             records = [
-                Buffered(*_position(one), data)
+                BufferedRecord(*_position(one), data)
                 for one, data in zip(records, self._stored(records), strict=True)
             ]
         value = _pack(msgspec.structs.replace(block, records=records, unmatched=unmatched))
         newest_ms = max(map(timestamp_of, block.records), default=max(0, self.next_now_ms))
-        return Change([b"%dB" % block.number], [value], [newest_ms])
+        return ChangelogRecords([b"%dB" % block.number], [value], [newest_ms])
 
     def _drop(self, number: int) -> None:
         block = self._blocks.pop(number, None)
         if block is not None and block.records:
             self._remove(block.side, block.keys, block.records)
 
-    def _remove(self, side: int, keys: Sequence[bytes], records: Sequence[Buffered]) -> None:
+    def _remove(self, side: int, keys: Sequence[bytes], records: Sequence[BufferedRecord]) -> None:
         by_key, removed = self.sides[side], set(records)
         for key, number in Counter(keys).items():
             own = by_key[key]
@@ -305,11 +309,11 @@ class JoinBuffer(StreamTime):
 
     # -- the store interface ---------------------------------------------------------------------------------
 
-    def changes(self) -> list[Change]:
+    def changes(self) -> list[ChangelogRecords]:
         """Return the changelog records of the current batch."""
         return self._changes
 
-    def records(self, count: int) -> Iterator[Change]:
+    def records(self, count: int) -> Iterator[ChangelogRecords]:
         """Yield all blocks for a checkpoint."""
         return map(self._encoded, self._blocks.values())
 
@@ -333,17 +337,17 @@ class JoinBuffer(StreamTime):
         self._move_to_disk()
         self.pass_time(max(timestamps))
 
-    def _add_restored(self, block: Block) -> None:
+    def _add_restored(self, block: BufferedBlock) -> None:
         if block.records and self._stays_decoded[block.side]:
             _convert(block.records, self._formats[block.side].decode)
         self._add(block)
 
-    def _restore_block(self, block: Block) -> None:
+    def _restore_block(self, block: BufferedBlock) -> None:
         self._add_restored(block)
         for key, record in zip(block.keys, block.records, strict=True):
             self._insert(block.side, key, record)
         for index, headers in block.unmatched:
-            self.await_match(block.records[index], Unmatched(block.side, block.keys[index], headers))
+            self.await_match(block.records[index], UnmatchedRecord(block.side, block.keys[index], headers))
         for position in block.settled:
             if (found := self._find(*position)) is not None:
                 self._unmatched.pop(found, None)
@@ -352,7 +356,7 @@ class JoinBuffer(StreamTime):
 
     def _restore_singles(self, stored: list[tuple[Any, ...]]) -> None:
         """Apply records in the format of earlier releases."""
-        added: tuple[dict[Buffered, bytes], ...] = ({}, {})
+        added: tuple[dict[BufferedRecord, bytes], ...] = ({}, {})
         for name, flagged, timestamp in stored:
             if flagged is None:
                 continue
@@ -362,11 +366,11 @@ class JoinBuffer(StreamTime):
             headers, value = _unpack_with_headers(value) if flag == b"!" else ((), value)
             record = self._find(side, key, timestamp, number)
             if record is None:
-                record = Buffered(timestamp, number, value)
+                record = BufferedRecord(timestamp, number, value)
                 self._insert(side, key, record)
                 added[side][record] = key
                 if flag != b"=":
-                    self.await_match(record, Unmatched(side, key, headers))
+                    self.await_match(record, UnmatchedRecord(side, key, headers))
             elif flag == b"=":  # a record was written a second time only when it was settled
                 self._unmatched.pop(record, None)
         for side, own in enumerate(added):
@@ -374,10 +378,10 @@ class JoinBuffer(StreamTime):
                 self._lowest_number -= 1
                 expires_ms = max(map(timestamp_of, own)) + self._keep_ms
                 self._add_restored(
-                    Block(self._lowest_number, side, expires_ms, tuple(own.values()), tuple(own))
+                    BufferedBlock(self._lowest_number, side, expires_ms, tuple(own.values()), tuple(own))
                 )
 
-    def _insert(self, side: int, key: bytes, record: Buffered) -> None:
+    def _insert(self, side: int, key: bytes, record: BufferedRecord) -> None:
         records = self.sides[side].setdefault(key, [])
         if not records or records[-1].timestamp < record.timestamp:
             records.append(record)
@@ -387,14 +391,14 @@ class JoinBuffer(StreamTime):
         if record.number >= self._next_number:
             self._next_number = record.number + 1
 
-    def _find(self, side: int, key: bytes, timestamp: int, number: int) -> Buffered | None:
+    def _find(self, side: int, key: bytes, timestamp: int, number: int) -> BufferedRecord | None:
         records = self.sides[side].get(key, [])
         index = bisect_left(records, (timestamp, number), key=_position)
         is_found = index < len(records) and _position(records[index]) == (timestamp, number)
         return records[index] if is_found else None
 
 
-def _convert(records: Sequence[Buffered], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
+def _convert(records: Sequence[BufferedRecord], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
     """Encode or decode the values of records in place, and return them."""
     values = convert(list(map(value_of, records)))
     deque(map(setattr, records, repeat("value"), values), maxlen=0)

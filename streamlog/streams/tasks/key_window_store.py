@@ -9,7 +9,7 @@ orders the entries of each key by time. The cost of a record therefore does not 
     changelog key      <key><ENTRY_MARK><first timestamp>-<last timestamp>
     changelog value    [<state>], or [] if the state is None
 
-Expired entries get no tombstones, because the changelog is trimmed by stream time (see `trimming.py`).
+Expired entries get no tombstones, because the changelog is trimmed by stream time (see `purge.py`).
 
 Earlier releases wrote one JSON list of all entries under the plain key. These legacy records are still
 restored. The next batch rewrites their entries in the current layout, and then deletes them.
@@ -29,7 +29,7 @@ from streamlog.client.serde import Serde
 from streamlog.runtime import new_reentrant_lock
 from streamlog.streams.rows.formats import Bytes, Format
 from streamlog.streams.tasks.expiry import ExpiryIndex
-from streamlog.streams.tasks.store import Change, Store
+from streamlog.streams.tasks.store import ChangelogRecords, Store
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
@@ -47,7 +47,7 @@ Slot = tuple[int, int, bytes]
 """An entry in the index: its last timestamp, its first timestamp and its changelog key."""
 
 
-class Retained(list[Entry]):
+class RetainedEntries(list[Entry]):
     """The unexpired entries of a key. Windows that start before `complete_ms` may have lost entries."""
 
     complete_ms = 0
@@ -156,7 +156,7 @@ class KeyWindowStore(StreamTime):
         """Return the keys that may have entries."""
         return list(self._index)
 
-    def committed_between(self, key: bytes, first_ms: int, last_ms: int) -> Retained:
+    def committed_between(self, key: bytes, first_ms: int, last_ms: int) -> RetainedEntries:
         """Return the committed, unexpired entries whose last timestamp is from `first_ms` to `last_ms`."""
         with self._lock:
             oldest_ms = self.now_ms - self._keep_ms
@@ -166,13 +166,15 @@ class KeyWindowStore(StreamTime):
             if key in self._removed:
                 slots = sorted({*slots, *(slot for slot in self._removed[key] if low <= slot < high)})
             get = self._states.entries.committed.get
-            found = Retained(self._entry(slot, box) for slot in slots if (box := get(slot[2])) is not None)
+            found = RetainedEntries(
+                self._entry(slot, box) for slot in slots if (box := get(slot[2])) is not None
+            )
         found.complete_ms = oldest_ms + 1
         return found
 
     # -- the store interface ---------------------------------------------------------------------------------
 
-    def changes(self) -> list[Change]:
+    def changes(self) -> list[ChangelogRecords]:
         """Return the changelog records of the current batch."""
         return self._states.changes()
 
@@ -184,10 +186,10 @@ class KeyWindowStore(StreamTime):
             self.commit_time()
             self._evict()
 
-    def records(self, count: int) -> Iterator[Change]:
+    def records(self, count: int) -> Iterator[ChangelogRecords]:
         """Yield all committed entries for a checkpoint, at most `count` at a time."""
         if self._legacy:  # the changelog still has these records, so they must still be rewritten
-            yield Change(list(self._legacy), [b"[]"] * len(self._legacy), max(self.now_ms, 0))
+            yield ChangelogRecords(list(self._legacy), [b"[]"] * len(self._legacy), max(self.now_ms, 0))
         yield from self._states.records(count)
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
@@ -249,14 +251,14 @@ class KeyWindowStore(StreamTime):
             self._states.restore(expired, [None] * len(expired), [0] * len(expired))
 
 
-class _CommittedEntries(Mapping[bytes, Retained]):
+class _CommittedEntries(Mapping[bytes, RetainedEntries]):
     """A read-only mapping from each key of a store to its committed, unexpired entries."""
 
     def __init__(self, store: KeyWindowStore) -> None:
         self._store = store
         self.committed = self
 
-    def __getitem__(self, key: bytes) -> Retained:
+    def __getitem__(self, key: bytes) -> RetainedEntries:
         found = self._store.committed_between(key, 0, UNLIMITED)
         if not found:
             raise KeyError(key)

@@ -20,7 +20,7 @@ from struct import Struct
 from typing import Final
 
 from streamlog.streams.rows.formats import Bytes
-from streamlog.streams.tasks.store import Change, times_of
+from streamlog.streams.tasks.store import ChangelogRecords, times_of
 
 PREFIX: Final = b"\xffstreamlog-fragment\0"
 FRAGMENT_BYTES_MAX: Final = 512 * 1024
@@ -40,7 +40,7 @@ class LargeValues:
         self._next_key: bytes | None = None
         self._run: list[bytes] = []
 
-    def split(self, change: Change, message_bytes_max: Callable[[], int]) -> Change:
+    def split(self, change: ChangelogRecords, message_bytes_max: Callable[[], int]) -> ChangelogRecords:
         """Return the records to write for a change.
 
         `message_bytes_max` returns the topic's size limit. It may make a request, so it is called at most once,
@@ -60,7 +60,7 @@ class LargeValues:
             keys += records
             values += records.values()
             timestamps += [timestamp] * len(records)
-        return Change(keys, values, timestamps)
+        return ChangelogRecords(keys, values, timestamps)
 
     def _records(self, key: bytes, value: bytes | None, size: int) -> dict[bytes, bytes | None]:
         old = self.live.pop(key, [])

@@ -54,7 +54,7 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
         active_ms: The wall-clock time at which a record was last processed.
         watermark_ms: For a repartition topic, the watermark at the committed offset.
         done: For a repartition topic, the records after the committed offset that are already processed.
-            See `reordering.py`.
+            See `reorder_buffer.py`.
         passed: How many of the offsets after the committed one need no processing.
         clocks: The stream times of the task's steps. All partitions of a task store the same ones.
     """

@@ -38,7 +38,7 @@ MEMBER_MARK = b"\xff\x00\xfemember"
 with_suffix = getattr(speedups, "with_suffix", None)
 
 
-class Change(NamedTuple):
+class ChangelogRecords(NamedTuple):
     """Changelog records, with one timestamp for all of them or one for each."""
 
     keys: Bytes
@@ -48,7 +48,7 @@ class Change(NamedTuple):
     """In a checkpoint, the window that all keys belong to. The keys then have no window suffix."""
 
 
-def times_of(changes: Iterable[Change]) -> list[int]:
+def times_of(changes: Iterable[ChangelogRecords]) -> list[int]:
     """Return the timestamp of each record."""
     times: list[int] = []
     for keys, _, timestamps, _ in changes:
@@ -56,10 +56,10 @@ def times_of(changes: Iterable[Change]) -> list[int]:
     return times
 
 
-def joined_changes(changes: Iterable[Change]) -> Change:
+def joined_changes(changes: Iterable[ChangelogRecords]) -> ChangelogRecords:
     """Concatenate changes."""
     some = list(changes)
-    return Change(
+    return ChangelogRecords(
         list(chain.from_iterable([change.keys for change in some])),
         list(chain.from_iterable([change.values for change in some])),
         times_of(some),
@@ -234,7 +234,7 @@ class Store(StreamTime):
         self._window_entries = 0
         self.entries = self._new_entries()
         """The entries of a store without windows."""
-        self._changes: list[tuple[int | None, Change]] = []
+        self._changes: list[tuple[int | None, ChangelogRecords]] = []
         """The changelog records of the current batch, with their windows."""
         self._changed: dict[int, Entries] = {}
         self._timestamps: Entries | None = None
@@ -272,7 +272,7 @@ class Store(StreamTime):
         timestamp: int = self._timestamps.committed.get(key, -1)
         return timestamp
 
-    def _commit_timestamps(self, change: Change) -> None:
+    def _commit_timestamps(self, change: ChangelogRecords) -> None:
         assert self._timestamps is not None
         pairs = zip(change.values, times_of([change]), strict=True)
         times = [None if value is None else time for value, time in pairs]
@@ -317,7 +317,7 @@ class Store(StreamTime):
         timestamps: int | list[int],
         encoded: Bytes | None = None,
         by_key: Mapping[bytes, Any] | None = None,
-    ) -> Change:
+    ) -> ChangelogRecords:
         """Change keys, and return their changelog records.
 
         Args:
@@ -338,12 +338,12 @@ class Store(StreamTime):
         entries.put(keys, values, newest_ms, by_key, encoded)
         if start_ms is not None:
             self._changed[start_ms] = entries
-        change = Change(windowed_keys(keys, start_ms), encoded, timestamps)
+        change = ChangelogRecords(windowed_keys(keys, start_ms), encoded, timestamps)
         self._changes.append((start_ms, change))
         self.observe(newest_ms)
         return change
 
-    def changes(self) -> list[Change]:
+    def changes(self) -> list[ChangelogRecords]:
         """Return the changelog records of the current batch, except for windows that expire with it."""
         changes = self._changes if self._members is None else self._changes + self._members._changes
         if self._keep_ms is None:
@@ -429,7 +429,7 @@ class Store(StreamTime):
         self.entries.put([key or b"" for key in keys], values, newest_ms, encoded=encoded)
         self.entries.commit()
         if self._timestamps is not None:
-            self._commit_timestamps(Change(list(keys), encoded, list(timestamps)))
+            self._commit_timestamps(ChangelogRecords(list(keys), encoded, list(timestamps)))
         self.pass_time(newest_ms)
 
     def restore_window(self, start_ms: int, keys: list[Any], values: Bytes, newest_ms: int) -> None:
@@ -439,12 +439,12 @@ class Store(StreamTime):
         entries.put(own_keys, self.format.exact.decode(values), newest_ms, encoded=values)
         self._commit_windows()
 
-    def records(self, count: int) -> Iterator[Change]:
+    def records(self, count: int) -> Iterator[ChangelogRecords]:
         """Yield all committed entries for a checkpoint, at most `count` at a time."""
         for start_ms, entries in [(None, self.entries), *self.windows.items()]:
             for keys, values in entries.parts(count):
                 times = entries.newest_ms if self._timestamps is None else list(map(self.timestamp_of, keys))
-                yield Change(keys, self.format.exact.encode(values), times, start_ms)
+                yield ChangelogRecords(keys, self.format.exact.encode(values), times, start_ms)
         if self._members is not None:
             yield from self._members.records(count)
 

@@ -15,31 +15,39 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog._native import speedups
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.faults import Faults
+from streamlog.streams.rows.batch import RowBatch, joined
+from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.formats import Bytes
-from streamlog.streams.rows.rows import Rows, joined
-from streamlog.streams.rows.topology import Move, Node, Operate, Source, StoreSpec, Subtopology, handed_on
+from streamlog.streams.rows.topology import (
+    Node,
+    Operate,
+    RepartitionNode,
+    SourceNode,
+    StoreSpec,
+    Subtopology,
+    handed_on,
+)
 from streamlog.streams.rows.windows import TimeWindows
-from streamlog.streams.tasks.intake import Origin, Taken
+from streamlog.streams.tasks.intake import BatchOrigin, TakenRecords
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
-from streamlog.streams.tasks.reordering import with_sort_times
-from streamlog.streams.tasks.store import Change, Store, joined_changes
+from streamlog.streams.tasks.reorder_buffer import with_sort_times
+from streamlog.streams.tasks.store import ChangelogRecords, Store, joined_changes
 from streamlog.streams.tasks.stream_time import StreamTime
-from streamlog.streams.tasks.task_time import TaskTime, Tracked
+from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
 
 if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
     from streamlog.record import Headers
-    from streamlog.streams.rows.timing import Timing
-    from streamlog.streams.steps.processing import Timer
-    from streamlog.streams.tasks.checkpoint import Fold
+    from streamlog.streams.rows.time_analysis import Timing
+    from streamlog.streams.steps.processor import Timer
+    from streamlog.streams.tasks.checkpoint import LoggedStore
 
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
 """Changes with fewer records are concatenated, which is faster than sending each one."""
 
 
-class Send(NamedTuple):
+class OutputRecords(NamedTuple):
     """Records to write. Without a partition, the partitioner chooses one for each key."""
 
     topic: str
@@ -51,13 +59,17 @@ class Send(NamedTuple):
     headers: Sequence[Headers] | None = None
 
 
-def written(changes: Sequence[Change], topic: str, partition: int | None = None) -> list[Send]:
+def written(
+    changes: Sequence[ChangelogRecords], topic: str, partition: int | None = None
+) -> list[OutputRecords]:
     """Convert a store's changes to records to send, in order."""
     if len(changes) > 1:
         runs = groupby(changes, lambda change: len(change.keys) < SMALL_RECORDS)
         changes = [one for is_small, run in runs for one in ([joined_changes(run)] if is_small else run)]
     return [
-        Send(topic, keys, values, timestamps, partition) for keys, values, timestamps, _ in changes if keys
+        OutputRecords(topic, keys, values, timestamps, partition)
+        for keys, values, timestamps, _ in changes
+        if keys
     ]
 
 
@@ -105,9 +117,9 @@ class Task:
         self._open_disk = open_disk
         self._timing = timing
         self.stores: dict[str, Any] = {}
-        self.folds: dict[str, Fold] = {}
-        self.sends: list[Send] = []
-        self.origin = Origin(())
+        self.folds: dict[str, LoggedStore] = {}
+        self.sends: list[OutputRecords] = []
+        self.origin = BatchOrigin(())
         self.time = TaskTime()
         self.wall_ms = 0
         self.stream_ms = self.committed_ms = -1
@@ -118,9 +130,11 @@ class Task:
         self.timers: list[Timer] = []
         self._steps: list[tuple[Operate, list[int], bool]] = []
         for node in plan.nodes:
-            is_source = node.topic is not None or (isinstance(node, Move) and not node.is_inline)
+            is_source = node.topic is not None or (isinstance(node, RepartitionNode) and not node.is_inline)
             parents = [] if is_source else [numbers[parent] for parent in node.parents]
-            operate = node.receive(self) if is_source and isinstance(node, Move) else node.open(self)
+            operate = (
+                node.receive(self) if is_source and isinstance(node, RepartitionNode) else node.open(self)
+            )
             self._steps.append((operate, parents, node.ticks))
             if node.store is not None and node.has_stream_time and timing.lineages[node].has_watermark:
                 self.track_time(node.store.name, self.store(node.store), node)
@@ -141,11 +155,11 @@ class Task:
         for index, (move, (parent, send)) in enumerate(zip(self.plan.sends, self._moves, strict=True)):
             self._moves[index] = parent, timed(self, move, send)
 
-    def track_time(self, name: str, time: StreamTime, node: Node) -> Tracked:
+    def track_time(self, name: str, time: StreamTime, node: Node) -> TrackedTime:
         """Apply a step's watermark to a stream time, and commit that time with the offsets."""
         return self.time.track(name, time, self._timing.lineages[node], node in self._timing.holding)
 
-    def _writer(self, move: Move, topic: str) -> Operate:
+    def _writer(self, move: RepartitionNode, topic: str) -> Operate:
         """Return a function that writes rows to a repartition topic, with what its readers need for time."""
         send, timing, time = move.send(self, topic), self._timing, self.time
         lineage, _ = timing.senders[topic]
@@ -223,13 +237,13 @@ class Task:
             self.stores[spec.name] = new_store(spec, self._open_disk)
         return self.stores[spec.name]
 
-    def rows_of(self, parts: Sequence[Taken], wall_ms: int) -> dict[Node, Rows]:
+    def rows_of(self, parts: Sequence[TakenRecords], wall_ms: int) -> dict[Node, RowBatch]:
         """Return the rows of each source, after applying the error policy to records that cannot be used."""
-        given: dict[Node, Rows] = {}
+        given: dict[Node, RowBatch] = {}
         for columns, order, newest_ms, event_times in parts:
             tp = TopicPartition(columns.topic, columns.partition)
             headers = columns.headers if columns.headers is not None and any(columns.headers) else None
-            rows = Rows(
+            rows = RowBatch(
                 columns.keys or [],
                 None,
                 columns.values or [],
@@ -246,7 +260,7 @@ class Task:
             culprits = frozenset(judged)
             for node in self.plan.sources[columns.topic]:
                 own, skipped = rows, culprits
-                if isinstance(node, Source) and (rule := node.time_rule) is not None:
+                if isinstance(node, SourceNode) and (rule := node.time_rule) is not None:
                     is_extracted = event_times is not None and rule == self._timing.rules[columns.topic]
                     times, errors = (
                         event_times if event_times and is_extracted else rule.extract(columns, wall_ms)
@@ -261,13 +275,13 @@ class Task:
                     given[node] = own
         return given
 
-    def run(self, given: dict[Node, Rows], parts: Sequence[Taken], wall_ms: int) -> None:
+    def run(self, given: dict[Node, RowBatch], parts: Sequence[TakenRecords], wall_ms: int) -> None:
         """Process one batch, given as the rows of each source and the records that they come from.
 
         A large batch passes through the steps with `Node.is_by_row` in chunks, because values that fit into
         the CPU cache are processed several times faster. The other steps get the whole batch.
         """
-        self.origin, self.wall_ms, self.last_order = Origin(parts), wall_ms, 0
+        self.origin, self.wall_ms, self.last_order = BatchOrigin(parts), wall_ms, 0
         for rows in given.values():
             self.stream_ms = max(self.stream_ms, rows.newest_ms)
             self.last_order = max(self.last_order, rows.order[-1])
@@ -305,7 +319,7 @@ class Task:
         self._run(self._first, results)
         whole = [(number, results[number]) for number in self._first]
         given = [(number, results[number]) for number in self._by_row if results[number] is not None]
-        kept: dict[int, list[Rows]] = {number: [] for number in self._handed_over}
+        kept: dict[int, list[RowBatch]] = {number: [] for number in self._handed_over}
         for start in range(0, self.last_order + 1, CHUNK_RECORDS):
             chunk: list[Any] = [None] * len(results)
             for number, rows in whole:
@@ -333,7 +347,7 @@ class Task:
         return True in due or self.time.is_due
 
     def commit(self) -> None:
-        self.sends, self.origin, self.committed_ms = [], Origin(()), self.stream_ms
+        self.sends, self.origin, self.committed_ms = [], BatchOrigin(()), self.stream_ms
         for store in self.stores.values():
             store.commit()
         for timer in self.timers:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
-from streamlog.streams.rows.timing import Lineage
+from streamlog.streams.rows.time_analysis import Lineage
 from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
-from streamlog.streams.tasks.watermarks import Input, Watermark, clock_key
+from streamlog.streams.tasks.watermarks import Watermark, WatermarkInput, clock_key
 
 
 class IdleTimeouts(NamedTuple):
@@ -21,24 +21,24 @@ class IdleTimeouts(NamedTuple):
         return self.holding_ms if is_holding else self.default_ms
 
 
-class Closer(NamedTuple):
+class IdleCloseRule(NamedTuple):
     """The rule of `emit("final", idle=...)`: the timeout, and when the last open window would close."""
 
     idle_ms: int
     last_close_ms: Callable[[], int]
 
 
-class Tracked:
+class TrackedTime:
     """A stream time that cannot be derived from a changelog, and so is committed with the offsets."""
 
     def __init__(self, time: StreamTime, lineage: Lineage, is_holding: bool) -> None:
         self.time, self.lineage, self.is_holding = time, lineage, is_holding
         self.watermark = Watermark()
-        self.closers: list[Closer] = []
+        self.closers: list[IdleCloseRule] = []
         self.active_ms = NEVER
         self.ceiling_ms = UNLIMITED
 
-    def prepare(self, inputs: list[Input], wall_ms: int, timeouts: IdleTimeouts) -> None:
+    def prepare(self, inputs: list[WatermarkInput], wall_ms: int, timeouts: IdleTimeouts) -> None:
         """Set the limits for the next batch. `inputs` describes the inputs after that batch."""
         time, lineage = self.time, self.lineage
         if lineage.has_watermark:
@@ -49,7 +49,7 @@ class Tracked:
             time.end_limit_ms = limit_ms
             self.ceiling_ms = limit_ms if any(one.time_ms > watermark_ms for one in inputs) else UNLIMITED
 
-    def close_if_idle(self, inputs: list[Input], wall_ms: int) -> None:
+    def close_if_idle(self, inputs: list[WatermarkInput], wall_ms: int) -> None:
         """Close all windows if the inputs have been idle for long enough."""
         for idle_ms, last_close_ms in self.closers:
             if all(not one.is_lagging and one.is_idle(wall_ms, idle_ms) for one in inputs):
@@ -65,13 +65,13 @@ class TaskTime:
     """
 
     def __init__(self) -> None:
-        self._tracked: dict[str, Tracked] = {}
+        self._tracked: dict[str, TrackedTime] = {}
         self.input_ms: dict[str, int] = {}
         self.committed_input_ms: dict[str, int] = {}
 
-    def track(self, name: str, time: StreamTime, lineage: Lineage, is_holding: bool) -> Tracked:
+    def track(self, name: str, time: StreamTime, lineage: Lineage, is_holding: bool) -> TrackedTime:
         """Start tracking a stream time, unless it is tracked already. The name must be stable across runs."""
-        return self._tracked.setdefault(clock_key(name), Tracked(time, lineage, is_holding))
+        return self._tracked.setdefault(clock_key(name), TrackedTime(time, lineage, is_holding))
 
     def before_restoring(self, inputs: Iterable[Progress]) -> None:
         """Keep the timestamps in the changelogs from advancing any store past its committed stream time."""
@@ -93,13 +93,13 @@ class TaskTime:
             tracked.active_ms, tracked.ceiling_ms = found.active_ms, found.ceiling_ms
             tracked.watermark.recall(
                 [
-                    Input(one.watermark_ms if topic in lineage.moves else one.time_ms, one.active_ms)
+                    WatermarkInput(one.watermark_ms if topic in lineage.moves else one.time_ms, one.active_ms)
                     for topic, one in inputs.items()
                     if topic in lineage.topics
                 ]
             )
 
-    def prepare(self, inputs: Mapping[str, Input], wall_ms: int, timeouts: IdleTimeouts) -> None:
+    def prepare(self, inputs: Mapping[str, WatermarkInput], wall_ms: int, timeouts: IdleTimeouts) -> None:
         """Set the watermarks for the next batch. `inputs` describes each input topic after that batch."""
         for tracked in self._tracked.values():
             lineage = tracked.lineage
@@ -116,7 +116,7 @@ class TaskTime:
                 times = [inputs[topic].time_ms for topic in lineage.drivers if topic in inputs]
                 tracked.time.reached_ms = max(times, default=-1)
 
-    def _awaits_windows(self, tracked: Tracked, is_committed: bool) -> bool:
+    def _awaits_windows(self, tracked: TrackedTime, is_committed: bool) -> bool:
         """Return whether an earlier step of this task has windows that it will emit once it is idle."""
         return any(
             last_close_ms() > (other.time.now_ms if is_committed else other.time.next_now_ms)

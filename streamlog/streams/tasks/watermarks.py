@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from zlib import crc32
 
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.timing import Timing
+from streamlog.streams.rows.time_analysis import Timing
 from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
@@ -25,7 +25,7 @@ HISTORY_STEPS: Final = 16
 DEFAULT_IDLE_MS: Final = 5_000
 
 
-class Input(NamedTuple):
+class WatermarkInput(NamedTuple):
     """One input of a watermark.
 
     Attributes:
@@ -55,14 +55,14 @@ class Watermark:
         self._aged_ms = -1
         """The highest event time one idle timeout ago."""
 
-    def recall(self, inputs: Sequence[Input]) -> None:
+    def recall(self, inputs: Sequence[WatermarkInput]) -> None:
         """Rebuild the history from the inputs' committed progress, after a restart."""
         self._history.clear()
         for one in sorted(inputs, key=lambda one: one.active_ms):
             if one.time_ms > self._highest_ms:
                 self._history.append((one.active_ms, one.time_ms))
 
-    def advance(self, inputs: Sequence[Input], wall_ms: int, idle_ms: int) -> int:
+    def advance(self, inputs: Sequence[WatermarkInput], wall_ms: int, idle_ms: int) -> int:
         """Return the watermark for the inputs' current state."""
         history = self._history
         highest_ms = max(one.time_ms for one in inputs)
@@ -108,7 +108,7 @@ class Upstream:
     def __init__(self, timing: Timing, states: Mapping[TopicPartition, PartitionState]) -> None:
         self._timing, self._states = timing, states
         self._bounds: dict[str, int] = {}
-        self._channels: dict[str, list[Input]] = {}
+        self._channels: dict[str, list[WatermarkInput]] = {}
 
     def bound(self, topic: str) -> int:
         """Return a time before which the existing input will add no record to a repartition topic."""
@@ -122,21 +122,21 @@ class Upstream:
             )
         return self._bounds[topic]
 
-    def channels(self, topic: str) -> list[Input]:
+    def channels(self, topic: str) -> list[WatermarkInput]:
         """Return the inputs of a repartition topic's watermark, one for each task that writes to it."""
         if topic not in self._channels:
             self._channels[topic] = [self._channel(topic, inputs) for inputs in self._writers(topic)]
         return self._channels[topic]
 
-    def input(self, topic: str, state: PartitionState) -> Input:
+    def input(self, topic: str, state: PartitionState) -> WatermarkInput:
         """Return one partition as an input of its task's watermarks."""
         progress, is_lagging = state.progress, state.lag > 0
         if topic not in self._timing.watermarked:
             ceiling_ms = progress.bound_ms if is_lagging else UNLIMITED
-            return Input(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
+            return WatermarkInput(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
         channels = self.channels(topic)
         is_current = not is_lagging and all(one.time_ms <= progress.watermark_ms for one in channels)
-        return Input(
+        return WatermarkInput(
             progress.watermark_ms,
             max(one.active_ms for one in channels),
             min(one.ceiling_ms for one in channels) if is_current else -1,
@@ -157,7 +157,7 @@ class Upstream:
             return state.progress.bound_ms
         return self.bound(topic) if topic in self._timing.senders else UNLIMITED
 
-    def _channel(self, topic: str, partitions: Sequence[tuple[str, PartitionState]]) -> Input:
+    def _channel(self, topic: str, partitions: Sequence[tuple[str, PartitionState]]) -> WatermarkInput:
         lineage, _ = self._timing.senders[topic]
         key = clock_key(topic)
         saved = max(
@@ -168,7 +168,7 @@ class Upstream:
         ceiling_ms = min(one.ceiling_ms for one in inputs)
         if ceiling_ms < UNLIMITED:
             ceiling_ms = -1 if lineage.is_retimed or lineage.is_foreign else ceiling_ms - lineage.delay_ms
-        return Input(
+        return WatermarkInput(
             saved.now_ms,
             saved.active_ms,
             min(ceiling_ms, saved.ceiling_ms),

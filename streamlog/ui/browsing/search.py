@@ -35,7 +35,7 @@ Position = tuple[int, int, int]
 """The timestamp, partition and offset of a match."""
 
 
-class Entry(msgspec.Struct, frozen=True):
+class RecordPreview(msgspec.Struct, frozen=True):
     """A record as it appears in a list. Long keys and values are truncated."""
 
     partition: int
@@ -51,7 +51,7 @@ class Entry(msgspec.Struct, frozen=True):
 class Found(msgspec.Struct, frozen=True):
     """The results of a search so far."""
 
-    entries: list[Entry] = []
+    entries: list[RecordPreview] = []
     matches: int = 0
     """The number of matches among the scanned offsets, including those that are not shown."""
     scanned: int = 0
@@ -69,9 +69,9 @@ def _cells(fields: dict[str, Any]) -> dict[str, Cell]:
     return {visible(name, 80): cell(value) for name, value in islice(fields.items(), FIELDS_MAX)}
 
 
-def entry_of(cluster: Cluster, record: Record) -> Entry:
+def entry_of(cluster: Cluster, record: Record) -> RecordPreview:
     value = decode(cluster, record)
-    return Entry(
+    return RecordPreview(
         record.partition,
         record.offset,
         record.timestamp,
@@ -105,7 +105,7 @@ class Listing(Job):
         self.cluster, self.topic, self.filter, self.ranges = cluster, topic, filter, ranges
         self.found = Found(rest=ranges, unscanned=ranges)
 
-    def entries(self, scanner: Scanner, positions: list[Position]) -> list[Entry]:
+    def entries(self, scanner: Scanner, positions: list[Position]) -> list[RecordPreview]:
         """Return the entries at the positions, reading only those that are not in the current results."""
         known = {(entry.partition, entry.offset): entry for entry in self.found.entries}
         missing: dict[int, list[int]] = {}
@@ -117,7 +117,7 @@ class Listing(Job):
                 known[number, record.offset] = entry_of(self.cluster, record)
         return [known[one[1:]] for one in positions if one[1:] in known]
 
-    def with_line_columns(self, scanner: Scanner, entries: list[Entry]) -> list[Entry]:
+    def with_line_columns(self, scanner: Scanner, entries: list[RecordPreview]) -> list[RecordPreview]:
         """If the records are mostly text, add the columns that SQL finds in them."""
         lines = [entry for entry in entries if entry.format == "Text"]
         plain = [(entry.partition, entry.offset) for entry in lines if entry.fields is None]

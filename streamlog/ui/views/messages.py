@@ -21,7 +21,7 @@ from streamlog.ui import charts
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.histogram import Bars, Histogram
 from streamlog.ui.browsing.scanning import Filter, Ranges, Scanner
-from streamlog.ui.browsing.search import Entry, Follow, Found, Listing, Search, length
+from streamlog.ui.browsing.search import Follow, Found, Listing, RecordPreview, Search, length
 from streamlog.ui.formatting import DAY_MS, parse_time
 from streamlog.ui.sampling.partitions import TopicSample
 from streamlog.ui.views.pages import (
@@ -183,7 +183,7 @@ def _lit(bars: Bars, found: Found, before: int, is_searched: bool, is_forward: b
     return (bars.start_ms + lit[0] * bars.step_ms, bars.start_ms + lit[-1] * bars.step_ms) if lit else (0, -1)
 
 
-def _columns(entries: list[Entry], is_narrow: bool) -> tuple[dict[str, str], list[str]]:
+def _columns(entries: list[RecordPreview], is_narrow: bool) -> tuple[dict[str, str], list[str]]:
     """Return the type of each field of the records, and the fields to show."""
     kinds: dict[str, str] = {}
     widths: dict[str, int] = {}

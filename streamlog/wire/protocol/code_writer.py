@@ -27,7 +27,7 @@ CODES = {
 SHORT_MAX = 16  # arrays shorter than this use a precompiled Struct
 
 
-class Source:
+class FunctionSource:
     """The source lines of one generated function, and the objects that they refer to."""
 
     def __init__(self, version: int, is_flexible: bool) -> None:

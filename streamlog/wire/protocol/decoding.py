@@ -21,7 +21,7 @@ from struct import Struct, calcsize, unpack_from
 from typing import Any
 
 from streamlog.config.option_rules import NAME_BYTES_MAX
-from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, Source, numbers
+from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, FunctionSource, numbers
 from streamlog.wire.protocol.schema import Field
 
 Decode = Callable[[Any, int], tuple[Any, int]]  # (data, position) -> (value, position after it)
@@ -91,7 +91,7 @@ def raise_too_many(name: str) -> None:
     raise ValueError(f"{name} exceeds the limit of {ELEMENTS_MAX} array elements per message")
 
 
-class Decoding(Source):
+class Decoding(FunctionSource):
     """The generator of one decoder.
 
     Methods that read a field return an expression for its value, which is valid once the current run of

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from struct import Struct, pack
 from typing import Any
 
-from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, Source, numbers
+from streamlog.wire.protocol.code_writer import CODES, SHORT_MAX, FunctionSource, numbers
 from streamlog.wire.protocol.schema import Field
 
 Buffer = bytes | bytearray | memoryview
@@ -78,7 +78,7 @@ def _fits(kind: str, value: Any) -> bool:
     return kind != "uuid" or len(value) == len(bytes(16))
 
 
-class Encoding(Source):
+class Encoding(FunctionSource):
     """The generator of one encoder.
 
     In the generated code, `parts` holds the bytes written since the last `records` field, and `buffers` holds

@@ -22,9 +22,9 @@ from streamlog import Streams, col
 from streamlog.client.cluster.internals import producers_of
 from streamlog.errors import TopicAuthorizationError
 from streamlog.streams.running.copartitioning import Copartitioning
-from streamlog.streams.running.running import opened
+from streamlog.streams.running.main_loop import opened
 from streamlog.streams.tasks import checkpoint
-from streamlog.streams.tasks.task import Send
+from streamlog.streams.tasks.task import OutputRecords
 from tests.streams.partitioned_joins import NUMBERS, PARTITIONS, Shop
 
 
@@ -123,7 +123,9 @@ def test_process_that_has_read_no_table_rows_routes_like_their_producer(served, 
     written = {
         record.key: record.partition for partition in served.topic("customers") for record in partition.read()
     }
-    sends = copartitioning.route(Send("app-orders-rekey-repartition", list(written), [b""] * len(written), 1))
+    sends = copartitioning.route(
+        OutputRecords("app-orders-rekey-repartition", list(written), [b""] * len(written), 1)
+    )
     assert {key: send.partition for send in sends for key in send.keys} == written
 
 

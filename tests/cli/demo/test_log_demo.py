@@ -15,7 +15,7 @@ import pytest
 import streamlog
 from streamlog.cli.demo.child_process import GROUP, Delivery, read_journal
 from streamlog.cli.demo.log_demo import verify
-from streamlog.cli.demo.log_lines import Line, Source, generate_log, read_input
+from streamlog.cli.demo.log_lines import Line, LogFile, generate_log, read_input
 
 DATA = Path(__file__).resolve().parents[4] / "shared" / "data"
 """An optional directory of real log files next to the checkout."""
@@ -212,8 +212,8 @@ def test_truncated_journal_is_read_up_to_the_last_complete_entry(tmp_path: Path)
 LINES = [Line(b"k%d" % (number % 3), b"line %d" % number) for number in range(30)]
 TEXTS = [b"".join(line.value + b"\n" for line in LINES[:20]), b"\n".join(line.value for line in LINES[20:])]
 SOURCES = [
-    Source("a.log", 20, True, sha256(TEXTS[0]).hexdigest()),
-    Source("b.log", 10, False, sha256(TEXTS[1]).hexdigest()),
+    LogFile("a.log", 20, True, sha256(TEXTS[0]).hexdigest()),
+    LogFile("b.log", 10, False, sha256(TEXTS[1]).hexdigest()),
 ]
 
 

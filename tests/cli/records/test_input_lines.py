@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from streamlog.cli.interrupts import Interrupts
-from streamlog.cli.records.input_lines import LINE_END, UNTERMINATED, Source, split_lines, terminator
+from streamlog.cli.records.input_lines import LINE_END, UNTERMINATED, LineSource, split_lines, terminator
 from streamlog.record import Record
 
 
@@ -65,7 +65,7 @@ def test_file_is_read_in_chunks(tmp_path: object) -> None:
     path = pathlib.Path(str(tmp_path)) / "file"
     data = random.Random(3).randbytes(600_000)
     path.write_bytes(data)
-    source = Source(str(path))
+    source = LineSource(str(path))
     assert (source.title, source.is_stdin, source.size_bytes()) == (str(path), False, 600_000)
     pieces = list(source.chunks(Interrupts()))
     assert b"".join(pieces) == data and len(pieces) > 1
@@ -77,6 +77,6 @@ def test_missing_file_raises_command_error() -> None:
     from streamlog.cli.failures import CommandError
 
     with pytest.raises(CommandError, match="cannot read /nowhere"):
-        Source("/nowhere").size_bytes()
+        LineSource("/nowhere").size_bytes()
     with pytest.raises(CommandError, match="cannot read /nowhere"):
-        list(Source("/nowhere").chunks(Interrupts()))
+        list(LineSource("/nowhere").chunks(Interrupts()))

@@ -9,7 +9,7 @@ from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, Deriv
 from streamlog.client.cluster.letters import make_topic
 from streamlog.connectors.running import positions
 from streamlog.errors import ConfigError
-from streamlog.sql.persistent import catalogue
+from streamlog.sql.persistent.catalogue import entries as catalogue
 
 
 def three_brokers(**defaults):

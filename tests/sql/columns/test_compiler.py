@@ -8,7 +8,8 @@ from decimal import Decimal
 import pytest
 
 from streamlog.errors import SqlError
-from streamlog.sql.columns.compiler import Compiler, Known, Scope
+from streamlog.sql.columns.compiler import Compiler
+from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DOUBLE, STRING
 from streamlog.sql.parsing.parser import parse
 
@@ -21,7 +22,10 @@ def result(expression, *parameters, types=TYPES):
     text = f"SELECT {expression} FROM t"
     (query,) = parse(text)
     known = [
-        (None, Known(name, f"c_{name}", types[name]) if name in types else Known(name, f"c_{name}"))
+        (
+            None,
+            ScopeColumn(name, f"c_{name}", types[name]) if name in types else ScopeColumn(name, f"c_{name}"),
+        )
         for name in ROW
     ]
     compiler = Compiler(Scope(text, known, parameters))

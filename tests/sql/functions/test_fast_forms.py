@@ -11,6 +11,7 @@ import pytest
 
 import streamlog
 from streamlog.sql.columns import compiler
+from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.conversions import collecting
 from streamlog.sql.functions import regular_expressions
 from streamlog.sql.functions.operators import between
@@ -52,8 +53,8 @@ CALLS = [
 
 def compiled(text, **types):
     (query,) = parse(statement := f"SELECT {text}")
-    known = [(None, compiler.Known(name, name, type)) for name, type in types.items()]
-    one = compiler.Compiler(compiler.Scope(statement, known))
+    known = [(None, ScopeColumn(name, name, type)) for name, type in types.items()]
+    one = compiler.Compiler(Scope(statement, known))
     source = one.compile(query.select[0].expression).source
     return source, one.loop(list(types), source)
 
@@ -91,7 +92,7 @@ def test_the_caches_of_all_regular_expressions_share_a_limit(monkeypatch):
 
 
 def test_a_user_defined_function_replaces_the_fast_form(monkeypatch):
-    from streamlog.sql.functions.functions import FUNCTIONS
+    from streamlog.sql.functions.registry import FUNCTIONS
 
     monkeypatch.setitem(FUNCTIONS, "HOUR", FUNCTIONS["HOUR"])
     with streamlog.open(":memory:") as cluster:

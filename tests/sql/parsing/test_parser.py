@@ -6,7 +6,7 @@ import pytest
 
 from streamlog.errors import SqlError
 from streamlog.sql.parsing.parser import parse, parse_parts
-from streamlog.sql.parsing.rewriting import shape
+from streamlog.sql.parsing.tree_transforms import shape
 from streamlog.sql.syntax import (
     Binary,
     Call,

@@ -10,8 +10,8 @@ import pytest
 import streamlog
 from streamlog.sql import syntax
 from streamlog.sql.columns import scan
-from streamlog.sql.columns.ordering import ordered
-from streamlog.sql.pull import grouping, hash_join
+from streamlog.sql.columns.sort import ordered
+from streamlog.sql.pull import group_by, hash_join
 from streamlog.sql.pull.top_rows import TopRows
 
 RECORDS = 20_000
@@ -33,7 +33,7 @@ def cluster():
 @pytest.fixture(autouse=True)
 def small_blocks(monkeypatch):
     monkeypatch.setattr(scan, "BLOCK_RECORDS", 500)
-    monkeypatch.setattr(grouping, "_BUFFERED_BLOCKS", 2)
+    monkeypatch.setattr(group_by, "_BUFFERED_BLOCKS", 2)
     monkeypatch.setattr(hash_join, "SMALL_ROWS", 500)
 
 

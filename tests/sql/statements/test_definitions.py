@@ -9,7 +9,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import SqlError
-from streamlog.sql.functions.functions import FUNCTIONS
+from streamlog.sql.functions.registry import FUNCTIONS
 
 COUNT = "TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"
 

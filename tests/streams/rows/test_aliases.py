@@ -13,7 +13,7 @@ from streamlog.errors import ConfigError, UnknownNameError
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.aliases import ALIASES
 from streamlog.streams.running.views import StoreView
-from streamlog.streams.steps.processing import State
+from streamlog.streams.steps.processor import State
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
 

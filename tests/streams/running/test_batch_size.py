@@ -5,7 +5,7 @@ import pytest
 import streamlog
 from streamlog import Streams
 from streamlog.streams.running.batch_size import READ_BYTES, READ_RECORDS_FLOOR, BatchSize, ReadAhead
-from streamlog.streams.running.running import opened
+from streamlog.streams.running.main_loop import opened
 
 
 def durations_ms(cost_ms):

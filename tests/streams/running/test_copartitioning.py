@@ -8,7 +8,7 @@ from streamlog import Streams, col
 from streamlog.streams.running import decisions
 from streamlog.streams.running.decisions import Decisions
 from streamlog.streams.running.key_placement import SAMPLE_OFFSETS
-from streamlog.streams.running.running import opened
+from streamlog.streams.running.main_loop import opened
 from streamlog.streams.tasks.store_signatures import note_meanings
 from streamlog.testing import TopologyDriver
 from tests.streams.partitioned_joins import DIRECT, JOINS, NUMBERS, REPARTITIONED, Shop, by_last_digit

@@ -9,7 +9,7 @@ import streamlog
 from streamlog.errors import DiskFullError
 from streamlog.streams import Streams, tumbling
 from streamlog.streams.tasks import checkpoint
-from streamlog.streams.tasks.store import Change, Store
+from streamlog.streams.tasks.store import ChangelogRecords, Store
 from streamlog.testing import Simulation
 
 
@@ -125,7 +125,9 @@ def test_checkpoint_restores_windows_and_stream_time(tmp_path, restored):
 def test_blocks_without_a_window_field_are_still_read():
     """In this older layout, each key has a window suffix."""
     written = msgspec.msgpack.encode([[b"cart@0", b"cart@10000"], [b"2", b"1"], 12_000])
-    assert checkpoint._block(written) == Change([b"cart@0", b"cart@10000"], [b"2", b"1"], 12_000, None)
+    assert checkpoint._block(written) == ChangelogRecords(
+        [b"cart@0", b"cart@10000"], [b"2", b"1"], 12_000, None
+    )
 
 
 def test_old_checkpoint_does_not_resurrect_a_deleted_key():

@@ -9,7 +9,7 @@ import pytest
 from streamlog.client.serde import Serde
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks.deadlines import FOREVER
-from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, JoinBuffer, Unmatched
+from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, JoinBuffer, UnmatchedRecord
 from streamlog.streams.tasks.store import joined_changes
 
 KEEP_MS = 10_000
@@ -37,7 +37,7 @@ def add(buffer, side, key, timestamp, value="", expires_ms=None, is_unmatched=Fa
     (record,) = buffer.numbered([timestamp], [value])
     buffer.sides[side].setdefault(key, []).append(record)
     if is_unmatched:
-        buffer.await_match(record, Unmatched(side, key, ()))
+        buffer.await_match(record, UnmatchedRecord(side, key, ()))
     buffer.keep(side, [key], [record], [timestamp + KEEP_MS if expires_ms is None else expires_ms])
     return finish(buffer)
 

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from streamlog.streams.tasks.large_values import PREFIX, LargeValues
-from streamlog.streams.tasks.store import Change
+from streamlog.streams.tasks.store import ChangelogRecords
 
 LIMIT = 2_000
 
@@ -39,22 +39,22 @@ def test_restored_values_equal_the_written_ones(seed):
     writer, log, model = LargeValues(), [], {}
     for _ in range(60):
         key, value = rng.choice([b"", b"a", b"b"]), rng.choice(values)
-        change = writer.split(Change([key], [value], 0), lambda: LIMIT)
+        change = writer.split(ChangelogRecords([key], [value], 0), lambda: LIMIT)
         records = list(zip(change.keys, change.values, strict=True))
         assert all(len(data or b"") <= LIMIT // 2 for _, data in records)
         if rng.random() < 0.3:  # a crash without transactions, after which the write is repeated
             log = compacted(log + records[: rng.randrange(len(records))], rng)
             found, writer = restored(log, rng)
             assert found.get(key) in (model.get(key), value)
-            change = writer.split(Change([key], [value], 0), lambda: LIMIT)
+            change = writer.split(ChangelogRecords([key], [value], 0), lambda: LIMIT)
         log = compacted(log + list(zip(change.keys, change.values, strict=True)), rng)
         model[key] = value
         assert restored(log, rng)[0] == {key: value for key, value in model.items() if value is not None}
-    change = writer.split(Change(list(model), [b"small"] * len(model), 0), lambda: LIMIT)
+    change = writer.split(ChangelogRecords(list(model), [b"small"] * len(model), 0), lambda: LIMIT)
     latest = dict(log) | dict(zip(change.keys, change.values, strict=True))
     assert not [key for key, value in latest.items() if key.startswith(PREFIX) and value is not None]
 
 
 def test_small_values_are_written_unchanged_without_looking_up_the_limit():
-    change = Change([b"a", b"b"], [b"1", None], 5)
+    change = ChangelogRecords([b"a", b"b"], [b"1", None], 5)
     assert LargeValues().split(change, pytest.fail) is change

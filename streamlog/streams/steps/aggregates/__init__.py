@@ -11,6 +11,7 @@ Invariants:
 """
 
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials, halves
+from streamlog.streams.steps.aggregates.composite import Aggregates
 from streamlog.streams.steps.aggregates.functions import (
     _Max,
     _Min,
@@ -26,7 +27,6 @@ from streamlog.streams.steps.aggregates.functions import (
     reduce,
     sum_,
 )
-from streamlog.streams.steps.aggregates.several import Aggregates
 
 __all__ = [
     "Aggregate",

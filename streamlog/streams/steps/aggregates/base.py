@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from typing import Any
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.expressions import Column, Selector
-from streamlog.streams.rows.groupwise import LISTS, fold_groups
-from streamlog.streams.rows.rows import has_none
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.expressions import ColumnFunction, Selector
+from streamlog.streams.rows.group_reduce import LISTS, fold_groups
 
 Partials = dict[Any, Any]
 
@@ -25,7 +25,7 @@ class Aggregate:
     of_nothing: Any = None
     """The result for a group in which only other aggregates have had values."""
 
-    column: type[Column] = Column
+    column: type[ColumnFunction] = ColumnFunction
 
     def __init__(self, argument: Selector | None = None) -> None:
         self.argument = None if argument is None else self.column(argument, self.name)

@@ -12,12 +12,12 @@ from uuid import UUID
 import msgspec
 
 from streamlog.errors import ConfigError
-from streamlog.streams.rows.awaiting import blocking
+from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.expressions import Selector, col
-from streamlog.streams.rows.groupwise import COUNT, MAX, MIN, SUM, fold_groups
+from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, fold_groups
 from streamlog.streams.rows.number_column import NumberColumn
 from streamlog.streams.rows.signatures import check_signature
-from streamlog.streams.rows.tagging import copied
+from streamlog.streams.rows.type_tags import copied
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
 from streamlog.streams.steps.aggregates.identity import identity
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount

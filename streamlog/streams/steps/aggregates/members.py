@@ -20,8 +20,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog._native import speedups
-from streamlog.streams.rows.groupwise import LISTS, fold_groups
-from streamlog.streams.rows.rows import types_in
+from streamlog.streams.rows.batch import types_in
+from streamlog.streams.rows.group_reduce import LISTS, fold_groups
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.identity import Identify, identity
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues

@@ -25,7 +25,7 @@ from streamlog.streams import (
     tumbling,
 )
 from streamlog.streams.running.engine import Engine
-from streamlog.streams.steps import combining
+from streamlog.streams.steps import local_aggregate
 from streamlog.streams.tasks import task
 from streamlog.streams.tasks.store import MEMBER_MARK
 from streamlog.testing import TopologyDriver
@@ -178,7 +178,7 @@ def test_windowed_table_is_grouped_within_its_windows(way, partitions, first_emi
 
 def test_rows_that_are_reduced_within_a_batch_keep_their_order(monkeypatch):
     monkeypatch.setattr(task, "CHUNK_RECORDS", 10)
-    monkeypatch.setattr(combining, "BUFFERED_ROWS_MAX", 25)
+    monkeypatch.setattr(local_aggregate, "BUFFERED_ROWS_MAX", 25)
 
     def build(app):
         group = app.stream("in", value="json").group_by(col.g).window(hopping("300ms", "100ms", grace="40ms"))

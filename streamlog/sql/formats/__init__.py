@@ -1,0 +1,1 @@
+"""Decode records into columns, and infer the columns of undeclared topics."""

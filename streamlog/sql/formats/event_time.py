@@ -1,0 +1,87 @@
+"""Read event time from a column, as declared by `WITH (timestamp='column', timestamp_format='...')`.
+
+Pull, push and persistent queries share this conversion, and all of them skip a record that has no valid time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from datetime import date, datetime, timedelta
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from streamlog._native import speedups
+from streamlog.errors import InvalidTimestampError
+from streamlog.sql.functions.date_patterns import java_parse
+from streamlog.sql.functions.timestamps import EPOCH, to_ms
+from streamlog.streams.rows.batch import has_none, types_in
+from streamlog.streams.rows.event_time import LAST_MS, EventTimes, TimeRule
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+
+_MS = timedelta(milliseconds=1)
+_epoch_ms = getattr(speedups, "epoch_ms", None)
+ReadTimes = Callable[["Columns"], tuple[Sequence[Any], list[Any]]]
+"""Returns the values of the time column, and each record's event time or None."""
+
+
+class EventTime(msgspec.Struct, frozen=True):
+    """The column that holds the event time of each record."""
+
+    column: str
+    pattern: str | None = None
+    """The Java date pattern of a string column. Without one, strings are in ISO 8601 format."""
+
+
+def milliseconds(column: Sequence[Any], pattern: str | None = None) -> list[Any]:
+    """Convert values to milliseconds since the epoch, or to None if they are not times from 1970 to 9999."""
+    found: list[Any] | None = None if _epoch_ms is None or pattern is not None else _epoch_ms(column)
+    if found is not None:
+        return found
+    kinds = types_in(column)
+    if kinds == {int} and pattern is None and min(column) >= 0 and max(column) <= LAST_MS:
+        return list(column)
+    if kinds == {datetime}:
+        return [None if one.tzinfo or one < EPOCH else (one - EPOCH) // _MS for one in column]
+    parsed = {one: _milliseconds(one, pattern) for one in {one for one in column if type(one) is str}}
+    return [parsed[one] if type(one) is str else _milliseconds(one, pattern) for one in column]
+
+
+def _milliseconds(value: Any, pattern: str | None) -> int | None:
+    if isinstance(value, bool) or not isinstance(value, (int, float, Decimal, str, date)):
+        return None
+    try:
+        if pattern is not None and not isinstance(value, date):
+            value = java_parse(
+                str(value), pattern
+            )  # A field such as 20260105 may have been read as a number.
+        time_ms = to_ms(float(value) if isinstance(value, Decimal) else value)
+    except (ValueError, TypeError, LookupError, OverflowError):
+        return None
+    return time_ms if 0 <= time_ms <= LAST_MS else None
+
+
+class ColumnTimeRule(TimeRule):
+    """The `streams` rule for event time. Unlike `timestamp=`, it can also read keys and headers."""
+
+    def __init__(self, event_time: EventTime, read: ReadTimes) -> None:
+        self._event_time, self._read = event_time, read
+        self._identity = "sql", event_time, None
+
+    def extract(self, columns: Columns, wall_ms: int) -> EventTimes:
+        given, times = self._read(columns)
+        if not has_none(times):
+            return EventTimes(times, {})
+        name = self._event_time.column
+        errors: dict[int, Exception] = {
+            offset: InvalidTimestampError(
+                f"the timestamp column {name} is {'NULL' if value is None else repr(value)[:80]}, "
+                "which is not a valid time from 1970 to 9999"
+            )
+            for offset, value, time_ms in zip(columns.offsets, given, times, strict=True)
+            if time_ms is None
+        }
+        return EventTimes([-1 if time_ms is None else time_ms for time_ms in times], errors)

@@ -1,0 +1,188 @@
+"""Infer the columns of an undeclared topic from its records, and the actual types of a decoded block."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from datetime import date, datetime, time
+from decimal import Decimal
+from types import NoneType
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from streamlog.files.column_types import types_of
+from streamlog.files.number_cells import parse_number
+from streamlog.sql.formats import log_lines
+from streamlog.sql.formats.column_decoders import json_values
+from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder, line_of
+from streamlog.sql.functions.types import (
+    BIGINT,
+    BOOLEAN,
+    DATE,
+    DECIMAL,
+    DOUBLE,
+    MOMENTS,
+    STRING,
+    TEMPORAL,
+    TIME,
+    TIMESTAMP,
+    UNKNOWN,
+    SqlType,
+    type_of_value,
+)
+from streamlog.sql.semantics import FIRST_SEMANTICS
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+
+SAMPLE_RECORDS: Final = 1_000
+WHOLE: Final = SqlType("BIGINT", may_have_fractions=True)
+"""The type of a field in which only integers have been seen."""
+OVERRIDABLE: Final = ("key", "value", "headers")
+"""The pseudo-columns that a field of the same name replaces."""
+Found = str | dict[str, SqlType]
+"""An inferred schema: the name of a log format, or JSON fields and their types."""
+
+_KINDS: Final = {
+    int: BIGINT,
+    float: DOUBLE,
+    Decimal: DECIMAL,
+    str: STRING,
+    bool: BOOLEAN,
+    dict: SqlType("STRUCT"),
+    list: SqlType("ARRAY"),
+    datetime: TIMESTAMP,
+    date: DATE,
+    time: TIME,
+}
+
+
+class Inference:
+    """The schema of the records that have been added so far."""
+
+    def __init__(self, remembered: Found | None, semantics: int | None) -> None:
+        """Start with no records.
+
+        Args:
+            remembered: The schema that was inferred when a stored query was created.
+            semantics: The rules of that query, or None if the query is not stored.
+        """
+        self._remembered, self._semantics = remembered, semantics
+        self.has_keys = False
+        self._has_cell_types = False
+        self._fields: dict[str, SqlType | None] = {}
+        """The JSON fields. None means that only NULLs have been seen."""
+        self._from_text: set[str] = set()
+        self._without_strings: dict[str, SqlType | None] = {}
+        """The types that the fields would have without their strings."""
+        self._counts: Counter[tuple[str, type]] = Counter()
+        """The number of values of each field and Python type, from the first batch with CSV types on."""
+        self._numeric_strings: set[str] = set()
+        """The fields with strings such as '02134', which a file has declared to be identifiers."""
+        self._lines: list[bytes] = []
+        self._values = self._objects = 0
+
+    def add(self, part: Columns) -> None:
+        """Widen the schema to include a batch of records."""
+        self.has_keys = self.has_keys or any(key is not None for key in part.keys or ())
+        rows = json_values(part.values or [])
+        if self._semantics != FIRST_SEMANTICS and part.headers and any(part.headers):
+            for row, headers in zip(rows, part.headers, strict=False):
+                if isinstance(row, dict) and (types := types_of(headers)):
+                    types.convert(row)
+                    self._has_cell_types = True
+                    self._from_text.update(types.types)
+        objects = [row for row in rows if isinstance(row, dict)]
+        examples = {(name, type(value)): value for row in objects for name, value in row.items()}
+        for (name, _), value in examples.items():
+            self._fields[name] = _widened(self._fields.get(name), value)
+            if not isinstance(value, str):
+                self._without_strings[name] = _widened(self._without_strings.get(name), value)
+            elif value.isdigit() or parse_number(value, ".") or parse_number(value, ","):
+                self._numeric_strings.add(name)
+        if self._has_cell_types:
+            self._counts.update((name, type(value)) for row in objects for name, value in row.items())
+        present = [value for value in part.values or () if value is not None]
+        self._values, self._objects = self._values + len(present), self._objects + len(objects)
+        self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
+
+    def values(self) -> ValueDecoder:
+        """Return the decoder for the schema."""
+        if isinstance(self._remembered, str):
+            return LineValues(self._remembered)
+        remembered = self._remembered or {}
+        fields = {name: self._type(name) for name in self._fields if self._is_visible(name)} | remembered
+        is_stored = self._semantics is not None
+        # A stored query that remembers no log format did not use one, and reads JSON as it did before.
+        if not is_stored and 2 * self._objects < self._values:
+            line_format = log_lines.format_of(list(map(line_of, self._lines)))
+            if line_format is not None:
+                return LineValues(line_format)
+        if fields:
+            has_cell_types = self._has_cell_types or any(type.is_from_text for type in remembered.values())
+            return JsonValues(fields, has_cell_types=has_cell_types)
+        line_format = log_lines.format_of(list(map(line_of, self._lines))) if is_stored else None
+        return ValueDecoder() if line_format is None else LineValues(line_format)
+
+    def of_schema(self, values: ValueDecoder) -> ValueDecoder:
+        """Adapt the decoder of a registered schema to a stored query, which keeps the columns that it had."""
+        remembered = self._remembered if isinstance(self._remembered, dict) else {}
+        exact = {name: replace(type, may_have_fractions=False) for name, type in remembered.items()}
+        values.columns = {
+            name: type for name, type in values.columns.items() if self._is_visible(name)
+        } | exact
+        return values
+
+    def _is_visible(self, name: str) -> bool:
+        """Return false for a field that would replace a pseudo-column in a stored query."""
+        return self._semantics in (None, FIRST_SEMANTICS) or name.lower() not in OVERRIDABLE
+
+    def _type(self, name: str) -> SqlType:
+        found = self._fields[name] or UNKNOWN
+        if found == UNKNOWN and name in self._from_text and self._counts[name, str]:
+            found = self._mixed_type(name)
+        if name in self._from_text and (found.is_number or found.name in TEMPORAL):
+            return replace(found, is_from_text=True)
+        return found
+
+    def _mixed_type(self, name: str) -> SqlType:
+        """Return the type of a CSV column that is a string in some records only.
+
+        A few cells such as 'approx. 12' leave the type as it is. Otherwise the files disagree, as with ZIP codes
+        of which only some have leading zeros, and every cell is read as it was written.
+        """
+        typed = sum(self._counts[name, kind] for kind in _KINDS if kind is not str)
+        found = self._without_strings.get(name) or UNKNOWN
+        has_few = typed > self._counts[name, str] and name not in self._numeric_strings
+        return found if has_few and (found.is_number or found.name in TEMPORAL) else STRING
+
+
+def _widened(known: SqlType | None, value: Any) -> SqlType | None:
+    """Widen the inferred type of a column to include another value."""
+    if value is None:
+        return known
+    # Element and field types are omitted, because they may differ between records.
+    found = WHOLE if type(value) is int else _KINDS.get(type(value)) or type_of_value(value)
+    if known is None or known == found:
+        return found
+    if known.is_number and found.is_number:
+        return DECIMAL if DOUBLE not in (known, found) else DOUBLE
+    return TIMESTAMP if known.name in MOMENTS and found.name in MOMENTS else UNKNOWN
+
+
+def exact_type(column: Sequence[Any], expected: SqlType) -> tuple[SqlType, bool]:
+    """Return the actual type of a column in one block, and whether the column contains NULL."""
+    if isinstance(column, range):
+        return BIGINT, False
+    kinds = set(map(type, column))
+    has_null = NoneType in kinds
+    kinds.discard(NoneType)
+    if len(kinds) == 2 and int in kinds and not kinds.isdisjoint((float, Decimal)):
+        kinds.discard(int)
+    found = _KINDS.get(kinds.pop(), UNKNOWN) if len(kinds) == 1 else UNKNOWN
+    if found.name == expected.name or (found is BIGINT and expected.name in ("DOUBLE", "DECIMAL")):
+        return expected, has_null  # In a DOUBLE column, 5 is treated as 5.0.
+    if found.is_number and expected.is_from_text:
+        return replace(found, is_from_text=True), has_null
+    return found, has_null

@@ -1,0 +1,88 @@
+"""Operations on batches of raw records: select records, and read the parts outside their values."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import compress
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from streamlog.columns import Columns
+from streamlog.sql.formats.column_decoders import losses, plain, strings
+from streamlog.sql.formats.value_formats import Report, column_name
+from streamlog.sql.functions.types import SqlType
+
+if TYPE_CHECKING:
+    from streamlog.sql.persistent.catalogue.keys import KeyLayout
+    from streamlog.streams.steps.processor import Batch
+
+
+def latest_records(topic: str, parts: Iterable[Columns], layout: KeyLayout | None) -> Iterator[Columns]:
+    """Yield the latest record for each key, omitting deleted keys."""
+    latest: dict[int, dict[bytes | None, tuple[Any, ...]]] = {}
+    for part in parts:
+        keys, absent = part.keys or [], [None] * len(part)
+        fields = (
+            part.offsets,
+            part.timestamps or absent,
+            keys,
+            part.values or (),
+            part.headers or absent,
+        )
+        identities = keys if layout is None else layout.identities(keys)
+        latest.setdefault(part.partition, {}).update(zip(identities, zip(*fields, strict=True), strict=True))
+    for partition, records in latest.items():
+        rows = [record for key, record in records.items() if key is not None and record[3] is not None]
+        if rows:
+            offsets, times, keys, values, headers = map(list, zip(*rows, strict=True))
+            yield Columns(
+                topic,
+                partition,
+                offsets,
+                None if times[0] is None else times,
+                keys,
+                values,
+                None if headers[0] is None else headers,
+            )
+
+
+def with_origins(part: Columns, batch: Batch) -> Columns:
+    """Add the partition, offsets and headers of a batch's input records."""
+    found = batch.read_from.positions()
+    return replace(part, partition=found.partition, offsets=found.offsets, headers=found.headers)
+
+
+def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
+    """Return the records for which `mask` is true."""
+    fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
+    selected: list[Any] = [None if field is None else list(compress(field, mask)) for field in fields]
+    return Columns(part.topic, part.partition, *selected)
+
+
+def metadata_column(part: Columns, field: str) -> Sequence[Any]:
+    """Return the keys, headers, partition, offsets or timestamps of records as a column."""
+    if field == "key":
+        return strings(part.keys or ())
+    if field == "headers":
+        return [
+            dict(zip([key for key, _ in one], strings([data for _, data in one]), strict=True))
+            for one in part.headers or ()
+        ]
+    if field == "partition":
+        return [part.partition] * len(part)
+    return part.offsets if field == "offset" else part.timestamps or ()
+
+
+def header_column(
+    part: Columns, column: str, name: str | None, type: SqlType, report: Report
+) -> Sequence[Any]:
+    """Return each record's last header called `name`, or all its headers if `name` is None."""
+    every = part.headers or ()
+    if name is None:
+        return [[{"KEY": key, "VALUE": value} for key, value in one] for one in every]
+    given = [dict(one).get(name) for one in every]
+    decoded = plain(given, type)
+    if failed := losses(given, decoded, type):
+        report(column_name(column, type), failed, given)
+    return decoded

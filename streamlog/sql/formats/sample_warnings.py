@@ -1,0 +1,58 @@
+"""Warn about records that contradict the columns inferred from a sample of their topic.
+
+Each problem is reported once per statement, with the first record that has it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from streamlog.client.rows import ResultWarning
+from streamlog.sql.execution import warn
+from streamlog.sql.formats.value_formats import JsonValues
+from streamlog.sql.functions.types import UNKNOWN, SqlType
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+
+
+class SampleWarnings:
+    """The warnings about one topic."""
+
+    def __init__(self) -> None:
+        self._reported: set[str] = set()
+
+    def check_hidden_field(self, name: str, part: Columns) -> None:
+        """Warn if a record has a JSON field with the name of a pseudo-column that the query uses."""
+        if name in self._reported:
+            return
+        data = b"".join(filter(None, part.values or ()))
+        fields = [one for one in (name, name.title(), name.upper()) if f'"{one}"'.encode() in data]
+        decoder = JsonValues(dict.fromkeys(fields, UNKNOWN))
+        for field, column in zip(fields, decoder.read(part, fields, lambda *_: None), strict=True):
+            index = next((index for index, value in enumerate(column) if value is not None), None)
+            if index is not None:
+                problem = (
+                    f"{name} refers to the record's {name}, not to the field {field!r}, which the first records "
+                    f"lack; write rowvalue['{field}'] for the field"
+                )
+                self._warn(name, problem, part, index, "")
+                return
+
+    def check_cells(self, name: str, expected: SqlType, column: Sequence[Any], part: Columns) -> None:
+        """Warn if a column of numbers, dates or times read from CSV has a cell that remained a string."""
+        if name in self._reported or str not in set(map(type, column)):
+            return
+        index = next(index for index, cell in enumerate(column) if isinstance(cell, str))
+        problem = (
+            f"the {expected} column {name} has cells that are strings, which calculations and comparisons may skip and "
+            "ORDER BY sorts separately; use TRY_CAST to convert the column, or CAST(... AS STRING) for its text"
+        )
+        self._warn(name, problem, part, index, f": {column[index]!r:.60}")
+
+    def _warn(self, name: str, problem: str, part: Columns, index: int, example: str) -> None:
+        self._reported.add(name)
+        offset = part.offsets[index]
+        where = f"first at offset {offset} of {part.topic}, partition {part.partition}"
+        warn([ResultWarning(f"{problem} ({where}{example})", 1, part.topic, part.partition, offset)])

@@ -1,0 +1,204 @@
+"""Decode values that have a registered schema into columns: the formats AVRO, PROTOBUF and JSON_SR.
+
+Each record is decoded with the schema that it names, whatever the declared format. A column then takes the
+field of the same name, or the same Protobuf number, and the field's default if the record's schema lacks it.
+Plain JSON objects are read too, so a topic may have switched to a registered format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import datetime
+from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
+
+from msgspec.structs import replace
+
+from streamlog.schemas import frames, shapes
+from streamlog.schemas.decoding import Group
+from streamlog.schemas.registry import Registry
+from streamlog.schemas.shapes import Field, TypeShape
+from streamlog.schemas.tables import TopicSchema, named
+from streamlog.sql.formats.column_decoders import conformed, from_json, json_value, strings
+from streamlog.sql.formats.value_formats import Report, ValueDecoder
+from streamlog.sql.functions.operators import item
+from streamlog.sql.functions.timestamps import EPOCH, in_utc
+from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+    from streamlog.record import Headers
+
+_TYPES: Final = {
+    "boolean": "BOOLEAN", "int": "INTEGER", "long": "BIGINT", "double": "DOUBLE", "string": "STRING",
+    "bytes": "BYTES", "date": "DATE", "time": "TIME", "timestamp": "TIMESTAMP", "array": "ARRAY", "map": "MAP",
+    "decimal": "DECIMAL", "record": "STRUCT",
+}  # fmt: skip
+_KINDS: Final = {name: kind for kind, name in _TYPES.items()}
+_SAME_TYPE: Final = {"uuid": "string", "local": "timestamp"}
+
+
+def type_of_shape(shape: TypeShape) -> SqlType:
+    """Return the SQL type that holds the values of a shape exactly."""
+    if shape.kind == "ulong":
+        return SqlType("DECIMAL", precision=20, scale=0)
+    if shape.kind == "any" or (shape.kind == "record" and not shape.fields):
+        return UNKNOWN
+    element = None if shape.element is None else type_of_shape(shape.element)
+    fields = tuple((field.name, type_of_shape(field.shape)) for field in shape.fields)
+    return SqlType(
+        _TYPES[_SAME_TYPE.get(shape.kind, shape.kind)], element, fields, shape.precision, shape.scale
+    )
+
+
+def shape_of_type(type: SqlType) -> TypeShape:
+    """Return the shape for a SQL type."""
+    element = shape_of_type(type.element or UNKNOWN) if type.name in ("ARRAY", "MAP") else None
+    fields = tuple(Field(name, shape_of_type(one)) for name, one in type.fields)
+    kind = "any" if type.name == "STRUCT" and not fields else _KINDS.get(type.name, "any")
+    return TypeShape(kind, element, fields, type.precision, type.scale)
+
+
+def columns_of(shape: TypeShape) -> dict[str, SqlType]:
+    """Return a column for each field of a record."""
+    return {field.name: type_of_shape(field.shape) for field in shape.fields}
+
+
+def sql_value(value: Any) -> Any:
+    """Convert the timestamps and UUIDs within a decoded value to the forms that SQL uses."""
+    if isinstance(value, dict):
+        return {name: sql_value(one) for name, one in value.items()}
+    if isinstance(value, list):
+        return list(map(sql_value, value))
+    return in_utc(value) if isinstance(value, datetime) else str(value) if isinstance(value, UUID) else value
+
+
+def decoded_or_text(
+    registry: Registry, column: Sequence[bytes | None], headers: Sequence[Headers] | None, is_key: bool
+) -> list[Any]:
+    """Decode entire keys or values. Those that are not registered data become strings."""
+    found = strings(column)
+    for _, rows, values in registry.decoder.column(column, headers, is_key=is_key, is_typed=True).groups:
+        for row, value in zip(rows, values, strict=True):
+            found[row] = sql_value(value)
+    return found
+
+
+class SchemaValues(ValueDecoder):
+    """A decoder for registered data."""
+
+    has_schemas = True
+
+    def __init__(
+        self,
+        registry: Registry,
+        topic: str,
+        columns: dict[str, SqlType],
+        schema: TopicSchema | None = None,
+        is_wrapped: bool = True,
+    ) -> None:
+        """Create a decoder. Unless `is_wrapped` is true, the only column is the entire value."""
+        super().__init__(columns)
+        self.registry, self._topic, self._schema, self._is_wrapped = registry, topic, schema, is_wrapped
+        self._wanted: dict[str, Field | None] = {}
+
+    def fields(self, name: str) -> set[str]:
+        return {"value", "headers"}
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        values = part.values or []
+        groups, failures = self.registry.decoder.column(values, part.headers, is_typed=True)
+        if groups and self._schema is None:
+            self._schema = TopicSchema(self.registry, self._topic, groups)
+        if len(groups) == 1 and len(groups[0].rows) == len(values):
+            return [self._column(name, groups[0], values, report) for name in names]
+        objects = self._objects(values, groups, failures, report)
+        columns: list[Sequence[Any]] = []
+        for name in names:
+            column: list[Any] = [None] * len(values)
+            parts = [(group.rows, self._column(name, group, values, report)) for group in groups]
+            if objects:
+                given = [item(one, name) for one in objects.values()]
+                parts.append(
+                    (
+                        list(objects),
+                        self._converted(name, given, from_json, _at(list(objects), values, report)),
+                    )
+                )
+            for rows, some in parts:
+                for row, value in zip(rows, some, strict=True):
+                    column[row] = value
+            columns.append(column)
+        return columns
+
+    def _objects(
+        self, values: Sequence[bytes | None], groups: list[Group], failures: dict[int, str], report: Report
+    ) -> dict[int, dict[str, Any]]:
+        """Return the plain JSON objects by position, and report the other values that were not decoded."""
+        done = {row for group in groups for row in group.rows}
+        objects, problems = {}, dict[str, list[int]]()
+        for row, data in enumerate(values):
+            if data is None or row in done:
+                continue
+            if row in failures:
+                problem = "it does not match the schema that it names"
+            elif frames.frame_of(data):
+                problem = "the registry has no schema with its id"
+            elif isinstance(found := json_value(data, is_exact=True), dict):
+                objects[row] = found
+                continue
+            else:
+                problem = "it has no schema id, and is not a JSON object"
+            problems.setdefault(problem, []).append(row)
+        for problem, rows in problems.items():
+            report(f"the value ({problem})", rows, values)
+        return objects
+
+    def _column(
+        self, name: str, group: Group, stored: Sequence[bytes | None], report: Report
+    ) -> Sequence[Any]:
+        """Return one column of the values that one schema has written."""
+        written, values, type = group.writer.codec.shape, group.values, self.columns[name]
+        if not self._is_wrapped or (written.kind != "record" and len(self.columns) == 1):
+            column, shape, source = values, written, written
+        elif written.kind != "record":
+            report("the value (its schema has no fields)", group.rows, stored)
+            return [None] * len(values)
+        else:
+            if name not in self._wanted:
+                self._wanted[name] = None if self._schema is None else self._schema.field(name)
+            wanted = self._wanted[name]
+            if wanted is None or (written.counterpart(wanted) is None and wanted.number is None):
+                wanted = named(written, name) or wanted
+            if wanted is None:
+                return [None] * len(values)
+            source = (written.counterpart(wanted) or wanted).shape
+            if type_of_shape(source) == type:  # a declared column keeps its type when the subject changes
+                wanted = replace(wanted, shape=source)
+            rows = [{} if value is None else value for value in values] if None in values else values
+            column, shape = shapes.field_column(written, wanted, rows), wanted.shape
+        is_json = group.writer.schema.type == "JSON"
+        if source.kind == shape.kind == "timestamp" and not is_json:
+            column = [None if one is None else EPOCH + (one - shapes.EPOCH) for one in column]
+        elif any(one.contains("timestamp", "uuid", "any") for one in (source, shape)):
+            column = list(map(sql_value, column))
+        is_exact = not is_json and type_of_shape(source) == type
+        if type.name == ANY or (is_exact and not source.contains("ulong")):
+            return column
+        convert = from_json if is_json else conformed
+        return self._converted(name, column, convert, _at(group.rows, stored, report))
+
+    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+        return decoded_or_text(self.registry, values, None, is_key=False)
+
+
+def _at(rows: Sequence[int], stored: Sequence[Any], report: Report) -> Report:
+    """Adapt `report` to a conversion of only some rows."""
+
+    def report_rows(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
+        shown = list(stored)
+        for index in indexes:
+            shown[rows[index]] = given[index]
+        report(what, [rows[index] for index in indexes], shown)
+
+    return report_rows

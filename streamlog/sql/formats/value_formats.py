@@ -1,0 +1,344 @@
+"""Decoders that turn record values into columns, one class per value format."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from datetime import date
+from decimal import Decimal
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog._native import speedups
+from streamlog.files.column_types import ColumnTypes, types_of
+from streamlog.sql.formats import log_lines
+from streamlog.sql.formats.column_decoders import (
+    INVALID,
+    can_be_field,
+    from_cells,
+    from_json,
+    json_value,
+    json_values,
+    losses,
+    plain,
+    strings,
+)
+from streamlog.sql.formats.typed_json import typed_columns
+from streamlog.sql.functions.operators import item
+from streamlog.sql.functions.timestamps import in_utc, to_timestamp
+from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, SqlType
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+    from streamlog.record import Headers
+
+Report = Callable[[str, Sequence[int], Sequence[Any]], None]
+"""Takes the name of a conversion, the indexes of the values that it turned into NULL, and all its inputs."""
+_COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
+"""ANSI color escape sequences."""
+_AMBIGUOUS_DATE: Final = (
+    "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
+    "with --pattern and --date-order)"
+)
+_json_fields = getattr(speedups, "json_fields", None)
+_decode: Final = msgspec.json.Decoder().decode
+
+
+def column_name(name: str, type: SqlType) -> str:
+    """Describe a column in a report of NULLs."""
+    return f"column {name} {type}"
+
+
+class ValueDecoder:
+    """A decoder for record values. This base class reads them as strings and defines no columns."""
+
+    has_schemas = False
+    """Whether the values have registered schemas, whose ids may be in the headers."""
+
+    def __init__(self, columns: dict[str, SqlType] | None = None) -> None:
+        self.columns = {} if columns is None else columns
+
+    def fields(self, name: str) -> set[str]:
+        """Return the record fields that are needed to decode a column."""
+        return {"value"}
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        """Decode the named columns, and report the values that become NULL."""
+        return []
+
+    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+        """Decode the entire values, for the `rowvalue` column."""
+        return strings(values)
+
+    def _converted(
+        self,
+        name: str,
+        given: Sequence[Any],
+        convert: Callable[[Sequence[Any], SqlType], Sequence[Any]],
+        report: Report,
+    ) -> Sequence[Any]:
+        type = self.columns[name]
+        converted = convert(given, type)
+        if failed := losses(given, converted, type):
+            report(column_name(name, type), failed, given)
+        return converted
+
+
+class LineValues(ValueDecoder):
+    """A decoder for log lines in a known format."""
+
+    def __init__(self, format: str) -> None:
+        self.format = format
+        types = {**dict.fromkeys(log_lines.WHOLE, BIGINT), "time": TIMESTAMP}
+        super().__init__({name: types.get(name, STRING) for name in log_lines.columns_of(format)})
+
+    def fields(self, name: str) -> set[str]:
+        return {"value", "timestamp"} if name == "time" else {"value"}
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        times_ms = part.timestamps or [0] * len(part)
+        lines = _lines(part.values or [])
+        return list(log_lines.read(lines, self.format, names, times_ms, partial(report, _AMBIGUOUS_DATE)))
+
+
+def _lines(values: list[bytes | None]) -> Sequence[str | None]:
+    """Decode values as lines of text, without line endings or color codes."""
+    try:
+        text = b"\n".join(values).decode()  # type: ignore[arg-type]
+        lines = text.split("\n")
+        if len(lines) == len(values) and "\r" not in text and "\x1b" not in text:
+            return lines
+    except (TypeError, UnicodeDecodeError):  # A value is null or is not UTF-8.
+        pass
+    return [None if value is None else line_of(value) for value in values]
+
+
+def line_of(value: bytes) -> str:
+    """Decode one value as a line of text."""
+    text = value.decode("utf-8", "backslashreplace").rstrip("\r\n")
+    return _COLORS.sub("", text) if "\x1b" in text else text
+
+
+class JsonValues(ValueDecoder):
+    """A decoder for JSON objects. It decodes only the requested fields."""
+
+    def __init__(
+        self, columns: dict[str, SqlType], is_declared: bool = False, has_cell_types: bool = False
+    ) -> None:
+        """Create a decoder.
+
+        Args:
+            columns: The column types, by name.
+            is_declared: Whether to convert the values to those types, and to match names in any case.
+            has_cell_types: Whether to apply the column types in the headers of records read from CSV.
+        """
+        super().__init__(columns)
+        self._is_declared, self.has_cell_types = is_declared, has_cell_types
+
+    def fields(self, name: str) -> set[str]:
+        return {"value", "headers"} if self.uses_cell_types(name) else {"value"}
+
+    def uses_cell_types(self, name: str) -> bool:
+        """Return whether CSV cells are converted for this column."""
+        return self.has_cell_types and self.columns[name].name not in ("STRING", "BYTES", *NESTED)
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        values = part.values or []
+        if self._is_declared and not any(part.headers or ()):
+            typed = typed_columns(values, names, self.columns)
+            if typed is not None:
+                return typed
+        exact = [name for name in names if self._is_declared and self.columns[name].contains("DECIMAL")]
+        block: dict[str, Sequence[Any]] = {}
+        for is_exact, some in ((False, [name for name in names if name not in exact]), (True, exact)):
+            if some:
+                columns = _fields(values, tuple(some), is_exact, report)
+                if self._is_declared:
+                    _match_in_any_case(values, some, columns, is_exact)
+                block |= zip(some, columns, strict=True)
+        for name in names:
+            if self.uses_cell_types(name) and part.headers and any(part.headers):
+                block[name] = self._typed_cells(name, block[name], part.headers)
+            if self._is_declared:
+                block[name] = self._converted(name, block[name], from_json, report)
+        return [block[name] for name in names]
+
+    def _typed_cells(self, name: str, cells: Sequence[Any], headers: Sequence[Headers]) -> Sequence[Any]:
+        """Convert the cells of a column according to each record's header."""
+        if headers.count(headers[0]) == len(headers):
+            convert = _converter(types_of(headers[0]), name, self._is_declared)
+            column = cells if convert is None else list(map(convert, cells))
+        else:
+            converters = [_converter(types_of(one), name, self._is_declared) for one in headers]
+            column = [one(cell) if one else cell for one, cell in zip(converters, cells, strict=True)]
+        if self.columns[name].name == "TIMESTAMP":  # Files in one topic can differ.
+            return [to_timestamp(one) if type(one) is date else one for one in column]
+        if self.columns[name].name == "DOUBLE" and Decimal in set(map(type, column)):
+            return [float(one) if type(one) is Decimal else one for one in column]
+        return column
+
+    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+        return _valid(values, json_values(values), report)
+
+
+@lru_cache(4096)
+def _converter(types: ColumnTypes | None, name: str, ignores_case: bool) -> Callable[[Any], Any] | None:
+    """Return the function that converts the CSV cells of a column, or None if they are strings."""
+    if types is None:
+        return None
+    find = item if ignores_case else dict.get
+    convert: Callable[[Any], Any] | None = find(types.converters, name)
+    if convert is not None and find(types.types, name) == "timestamptz":
+        return lambda cell: in_utc(convert(cell))
+    return convert
+
+
+def _valid(values: Sequence[bytes | None], decoded: list[Any], report: Report) -> list[Any]:
+    """Replace the values that are not JSON with NULL, and report them."""
+    if INVALID not in decoded:
+        return decoded
+    report("the value (not JSON)", [index for index, one in enumerate(decoded) if one is INVALID], values)
+    return [None if one is INVALID else one for one in decoded]
+
+
+def _fields(
+    values: list[bytes | None], names: tuple[str, ...], is_exact: bool, report: Report
+) -> list[list[Any]]:
+    """Return the named fields of JSON objects as columns. If `is_exact`, fractions are Decimals."""
+    is_supported = not is_exact and len(set(names)) == len(names) and all(map(can_be_field, names))
+    found = _json_fields(values, names, _decode) if _json_fields is not None and is_supported else None
+    if found is None:
+        return _fields_in_python(values, names, is_exact, report)
+    columns: list[list[Any]] = found[0]
+    if rejected := found[1]:
+
+        def report_rejected(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
+            report(what, [rejected[index] for index in indexes], values)
+
+        rest = _fields_in_python([values[row] for row in rejected], names, is_exact, report_rejected)
+        for column, some in zip(columns, rest, strict=True):
+            for row, value in zip(rejected, some, strict=True):
+                column[row] = value
+    return columns
+
+
+def _fields_in_python(
+    values: list[bytes | None], names: tuple[str, ...], is_exact: bool, report: Report
+) -> list[list[Any]]:
+    """Implement `_fields` without the C extension."""
+    if not all(map(can_be_field, names)):
+        objects = _objects(values, range(len(values)), is_exact, report)
+        return [[one.get(name) for one in objects] for name in names]
+    row, decode = _decoder(names, is_exact)
+    rows: list[Any] = []
+    failed, remaining = [], iter(values)
+    while True:
+        try:
+            rows.extend(map(decode, remaining))
+            break
+        except (TypeError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+            failed.append(len(rows))
+            rows.append(None)
+    for index, one in zip(failed, _objects(values, failed, is_exact, report), strict=True):
+        rows[index] = row(*map(one.get, names))
+    return [_reader_of(f"f{number}")(rows) for number in range(len(names))]
+
+
+def _objects(
+    values: list[bytes | None], indexes: Sequence[int], is_exact: bool, report: Report | None = None
+) -> list[dict[str, Any]]:
+    """Decode the values at `indexes` as JSON objects. Any other value yields an empty object."""
+    decoded = [None if (data := values[index]) is None else json_value(data, is_exact) for index in indexes]
+    failed = [index for index, one in zip(indexes, decoded, strict=True) if not isinstance(one, dict | None)]
+    if failed and report is not None:
+        report("the value (not a JSON object)", failed, values)
+    return [one if isinstance(one, dict) else {} for one in decoded]
+
+
+def _match_in_any_case(
+    values: list[bytes | None], names: Sequence[str], columns: list[list[Any]], is_exact: bool
+) -> None:
+    """Fill in the fields whose names differ in case, such as `page` for the declared column PAGE."""
+    incomplete = [(name, column) for name, column in zip(names, columns, strict=True) if None in column]
+    indexes = sorted({index for _, column in incomplete for index, one in enumerate(column) if one is None})
+    objects = _objects(values, indexes, is_exact)
+    spellings = set().union(*objects)
+    for name, column in incomplete:
+        if any(one != name and one.upper() == name.upper() for one in spellings):
+            for index, one in zip(indexes, objects, strict=True):
+                column[index] = item(one, name)
+
+
+@lru_cache(256)
+def _decoder(names: tuple[str, ...], is_exact: bool) -> tuple[Any, Callable[[Any], Any]]:
+    """Create a struct type with the named fields, and a function that decodes it."""
+    fields = [f"f{number}" for number in range(len(names))]
+    row = msgspec.defstruct(
+        "Fields",
+        [(field, Any, None) for field in fields],
+        rename=dict(zip(fields, names, strict=True)),
+        gc=False,
+    )
+    return row, msgspec.json.Decoder(row, float_hook=Decimal if is_exact else None).decode
+
+
+@lru_cache(1024)
+def _reader_of(field: str) -> Callable[[list[Any]], list[Any]]:
+    """Return a function that extracts the given attribute from each row."""
+    loop: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [row.{field} for row in rows]")
+    return loop
+
+
+class UnwrappedValues(ValueDecoder):
+    """A decoder for a single column that is the entire JSON value, such as an array."""
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        (name,), values = self.columns, part.values or []
+        decoded = _valid(values, json_values(values, self.columns[name].contains("DECIMAL")), report)
+        return [self._converted(name, decoded, from_json, report)] * len(names)
+
+    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+        return _valid(values, json_values(values), report)
+
+
+class DelimitedValues(ValueDecoder):
+    """A decoder for delimited text, such as CSV."""
+
+    def __init__(self, columns: dict[str, SqlType], delimiter: str) -> None:
+        super().__init__(columns)
+        self._delimiter = delimiter
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        values = part.values or []
+        rows = [[] if value is None else cells_of(line_of(value), self._delimiter) for value in values]
+        if None in rows:
+            failed = [index for index, row in enumerate(rows) if row is None]
+            report("the value (not one line of delimited text)", failed, values)
+        columns = []
+        for name in names:
+            at = list(self.columns).index(name)
+            cells = [row[at] if row and at < len(row) and row[at] else None for row in rows]
+            columns.append(self._converted(name, cells, from_cells, report))
+        return columns
+
+
+def cells_of(line: str, delimiter: str) -> list[str] | None:
+    """Split delimited text. Return None if it has several lines or a cell that is too long."""
+    from csv import Error, reader
+
+    try:
+        return next(reader([line], delimiter=delimiter), [])
+    except Error:
+        return None
+
+
+class PlainValues(ValueDecoder):
+    """A decoder for a single column written by Kafka's primitive serializers."""
+
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+        return [
+            self._converted(name, part.values or [], lambda data, type: plain(data, type, True), report)
+            for name in names
+        ]

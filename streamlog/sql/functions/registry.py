@@ -1,0 +1,251 @@
+"""The registry of SQL scalar functions, which follow the names and semantics of ksqlDB.
+
+A function returns None if any argument is None, unless it is registered with `sees_null`. Invalid input, such
+as a malformed date, also results in None, and is counted in the result's warnings. Where a result deliberately
+differs from ksqlDB's, the prefix `ksql.` selects ksqlDB's form. Use `register` to add a function.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from inspect import signature
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.errors import SqlError
+from streamlog.errors.wording import closest
+from streamlog.sql.conversions import report_nulls
+from streamlog.sql.functions import (
+    arrays,
+    binary,
+    conditionals,
+    first_version,
+    json_functions,
+    numeric,
+    regular_expressions,
+    strings,
+    time_functions,
+    urls,
+)
+from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
+from streamlog.sql.functions.types import BIGINT, BYTES, INTEGER, UNKNOWN, SqlType
+
+
+class ScalarFunction(msgspec.Struct, frozen=True):
+    """A registered scalar function."""
+
+    name: str
+    call: Implementation
+    """The implementation, wrapped to apply SQL's NULL semantics."""
+    returns: SqlType | TypeRule
+    least: int
+    most: int | None
+    about: str
+
+    def type(self, arguments: Sequence[SqlType]) -> SqlType:
+        return self.returns if isinstance(self.returns, SqlType) else self.returns(arguments)
+
+
+class ResolvedFunction(msgspec.Struct, frozen=True):
+    """A function resolved for specific argument types."""
+
+    call: Implementation
+    type: SqlType
+    is_always: bool
+    """Whether the result type is independent of the argument types."""
+
+
+FUNCTIONS: Final[dict[str, ScalarFunction]] = {}
+SYNONYMS: Final = {
+    "UPPER": "UCASE", "LOWER": "LCASE", "LENGTH": "LEN", "CHAR_LENGTH": "LEN", "SUBSTR": "SUBSTRING", "CHAR": "CHR",
+    "STRPOS": "INSTR", "REGEXP_LIKE": "REGEXP_MATCHES", "STRING_SPLIT": "SPLIT",
+    "JSON_EXTRACT": "EXTRACTJSONFIELD", "JSON_EXTRACT_STRING": "EXTRACTJSONFIELD",
+    "CEILING": "CEIL", "POW": "POWER", "TRUNCATE": "TRUNC", "MOD": "REMAINDER", "NVL": "IFNULL", "IIF": "IF",
+    "DATE_PART": "EXTRACT", "DATEDIFF": "DATE_DIFF", "TIMESTAMPDIFF": "DATE_DIFF", "DATETRUNC": "DATE_TRUNC",
+    "DAYOFMONTH": "DAY", "WEEKOFYEAR": "WEEK", "CURRENT_TIMESTAMP": "NOW", "PROCTIME": "NOW",
+    "DATE_FORMAT": "FORMAT_TIMESTAMP",
+}  # fmt: skip
+"""Function names from other SQL dialects, mapped to their registered names."""
+PATTERN_FIRST: Final = ("REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
+"""Functions that take the pattern first in ksqlDB but the string first in other databases.
+
+Both orders are accepted. The constant argument is taken to be the pattern.
+"""
+KSQL_FORMS: Final = {
+    f"KSQL.{name}": function
+    for module in (numeric, strings, binary, json_functions, urls)
+    for name, function in module.KSQL_FORMS.items()
+}
+"""The implementations that return ksqlDB's result where the unprefixed function returns another."""
+
+_COUNTED_BY_COMPILER: Final = ("PARSE_", "STRINGTO", "STRPTIME")
+"""The compiler counts the failures of DATE and of these functions, because it can locate their records."""
+_INVALID_INPUT: Final = (
+    *(
+        ValueError,
+        TypeError,
+        LookupError,
+        ArithmeticError,
+        AttributeError,
+        RecursionError,
+        msgspec.MsgspecError,
+    ),
+)
+
+
+def register(
+    name: str,
+    function: Implementation,
+    returns: SqlType | TypeRule = UNKNOWN,
+    about: str = "",
+    *,
+    sees_null: bool = False,
+    takes: tuple[int, int | None] | None = None,
+    hides_errors: bool = True,
+) -> None:
+    """Register a scalar function.
+
+    Args:
+        name: The case-insensitive SQL name.
+        function: The implementation.
+        returns: The result type, or a function that derives it from the argument types.
+        about: A description of the function.
+        sees_null: Call the function even if an argument is NULL.
+        takes: The minimum and maximum number of arguments. By default they are read from the signature, which
+            some Python built-ins lack.
+        hides_errors: Return NULL instead of raising an exception for invalid input.
+    """
+    call = _wrapped(name.upper(), function, sees_null, hides_errors)
+    FUNCTIONS[name.upper()] = ScalarFunction(name.upper(), call, returns, *(takes or _arity(function)), about)
+
+
+def _wrapped(
+    name: str, function: Implementation, sees_null: bool, hides_errors: bool = True
+) -> Implementation:
+    def call(*values: Any) -> Any:
+        if not sees_null:
+            for value in values:  # Unlike `None in values`, this calls no comparison methods.
+                if value is None:
+                    return None
+        try:
+            return function(*values)
+        except _INVALID_INPUT as error:
+            if not hides_errors or isinstance(error, SqlError):  # An exceeded limit is never hidden.
+                raise
+            if name != "DATE" and not name.startswith(_COUNTED_BY_COMPILER):
+                report_nulls(f"{name}(...)", 1, values[0] if len(values) == 1 else values)
+            return None
+
+    return call
+
+
+def _arity(function: Implementation) -> tuple[int, int | None]:
+    parameters = list(signature(function).parameters.values())
+    plain = [one for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
+    is_variadic = any(one.kind is one.VAR_POSITIONAL for one in parameters)
+    return sum(one.default is one.empty for one in plain), None if is_variadic else len(plain)
+
+
+def _register_all(*tables: Definitions, **options: Any) -> None:
+    for table in tables:
+        for name, (function, returns) in table.items():
+            register(name, function, returns, **options)
+
+
+_register_all(numeric.UNARY, strings.UNARY, takes=(1, 1))
+_register_all(
+    *(module.FUNCTIONS for module in (numeric, strings, regular_expressions, binary, arrays)),
+    *(module.FUNCTIONS for module in (json_functions, urls, time_functions)),
+)
+_register_all(
+    *(module.NULL_AWARE for module in (numeric, strings, arrays, conditionals, json_functions)),
+    sees_null=True,
+)
+_BUILT_IN: Final = dict(FUNCTIONS)
+_ROUND_TO_DOUBLE: Final = _wrapped("ROUND", numeric.round_to_double, False)
+_UNLISTED: Final = {
+    **{
+        name: msgspec.structs.replace(
+            FUNCTIONS[name.partition(".")[2]], call=_wrapped(name, function, name == "KSQL.TO_JSON_STRING")
+        )
+        for name, function in KSQL_FORMS.items()
+    },
+    **{
+        name: ScalarFunction(name, function, returns, 1, None, "")
+        for name, (function, returns) in arrays.INTERNAL.items()
+    },
+}
+
+
+def _lookup(name: str) -> ScalarFunction | None:
+    name = name.upper()
+    return FUNCTIONS.get(name) or FUNCTIONS.get(SYNONYMS.get(name, "")) or _UNLISTED.get(name)
+
+
+def is_function(name: str) -> bool:
+    return _lookup(name) is not None
+
+
+def built_in_name(name: str) -> str | None:
+    """Return the registered name of a built-in function, or None if `name` is unknown or user-defined."""
+    function = _lookup(name)
+    is_built_in = function is not None and (function is _BUILT_IN.get(function.name) or name in _UNLISTED)
+    return function.name if function is not None and is_built_in else None
+
+
+def unknown_function(name: str, others: Iterable[str] = ()) -> str:
+    """Return the error message for an unknown function. `others` are additional names to suggest."""
+    near = closest(name.upper(), [*FUNCTIONS, *SYNONYMS, *others])
+    return f"there is no function {name}" + (
+        f"; did you mean {near}?" if near else "; SHOW FUNCTIONS lists them"
+    )
+
+
+def wrong_argument_count(name: str, least: int, most: int | None, count: int) -> str | None:
+    """Return an error message if `count` is not between `least` and `most`, or else None."""
+    if least <= count and (most is None or count <= most):
+        return None
+    expected = f"at least {least}" if most is None else f"{least}" if most == least else f"{least} to {most}"
+    return f"{name} takes {expected} argument{'' if (most or least) == 1 else 's'}, not {count}"
+
+
+def find_function(
+    name: str, arguments: Sequence[SqlType], is_first_version: bool = False
+) -> ResolvedFunction | str:
+    """Resolve a function for the given argument types, or return an error message if the call is invalid.
+
+    `is_first_version` selects the results that a query stored with the first version of the rules expects.
+    """
+    function = _lookup(name)
+    if function is None:
+        return unknown_function(name)
+    if message := wrong_argument_count(name, function.least, function.most, len(arguments)):
+        return message
+    call, rule = function.call, function.type
+    is_built_in = function is _BUILT_IN.get(function.name)
+    is_rounded = is_built_in and function.name == "ROUND" and len(arguments) == 2
+    if is_rounded and (is_first_version or arguments[0] not in (INTEGER, BIGINT)):
+        call = _ROUND_TO_DOUBLE
+    if is_built_in and is_first_version:
+        type = first_version.RESULT_TYPES.get(function.name, rule)(arguments)
+        return ResolvedFunction(call, type, isinstance(function.returns, SqlType))
+    if BYTES in arguments and (overload := _bytes_overload(function, arguments)):
+        return overload
+    return ResolvedFunction(call, rule(arguments), isinstance(function.returns, SqlType))
+
+
+def _bytes_overload(function: ScalarFunction, arguments: Sequence[SqlType]) -> ResolvedFunction | None:
+    """Return the form of a string function that returns BYTES, if the arguments select it."""
+    name = function.name
+    if function is not _BUILT_IN.get(name):
+        return None
+    if name in strings.BYTES_RESULTS and arguments[0] == BYTES:
+        return ResolvedFunction(function.call, strings.BYTES_RESULTS[name], True)
+    if (
+        name in strings.BYTES_CONCATENATIONS
+        and arguments.count(BYTES) > 1
+        and {*arguments} <= {BYTES, UNKNOWN}
+    ):
+        return ResolvedFunction(_wrapped(name, strings.BYTES_CONCATENATIONS[name], True), BYTES, True)
+    return None

@@ -1,0 +1,1 @@
+"""The stored definitions of streams, tables and queries, and the record formats that they declare."""

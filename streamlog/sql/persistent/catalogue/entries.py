@@ -1,0 +1,275 @@
+"""The catalogue of streams, tables and queries, stored in the compacted topic `_sql`.
+
+    key: CLICKS     value: {"create": "CREATE STREAM clicks (...) WITH (...)", "query": null, ...}
+
+Each record holds its definition as SQL, so `streamlog consume _sql` displays it and the SQL parser loads it.
+Keys that start with `status:` hold the status of a query instead (see `status`).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.errors import SqlError
+from streamlog.sql import syntax
+from streamlog.sql.formats.inference import WHOLE, Found
+from streamlog.sql.functions.types import ANY_DECIMAL, BIGINT, UNKNOWN, SqlType, type_of
+from streamlog.sql.parsing.parser import parse, parse_type
+from streamlog.sql.persistent.catalogue import log as catalogue_log
+from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
+from streamlog.sql.persistent.catalogue.log import CatalogueLog
+from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+TOPIC: Final = catalogue_log.TOPIC
+STATUS_PREFIX: Final = "status:"
+"""The keys of entries are uppercase, so none of them has this prefix."""
+
+_FROM_TEXT: Final = " FROM TEXT"
+"""The suffix of an inferred type that was read from CSV."""
+
+
+class CatalogueEntry(msgspec.Struct):
+    """A catalogue entry: a stream or table, optionally with the query that fills it, or an INSERT query."""
+
+    create: str | None
+    query: str | None = None
+    parameters: list[Any] = []
+    found: dict[str, str | dict[str, str]] = {}
+    """The schemas of the query's undeclared source topics, as inferred when the query was created.
+
+    Maps each topic to its log line format, or to its column names and types.
+    """
+    into: str | None = None
+    """The target of an INSERT INTO ... SELECT query."""
+    is_paused: bool = False
+    name: str = ""
+    semantics: int = FIRST_SEMANTICS
+    """The version of the SQL rules that the entry was created with. See `sql.semantics`."""
+    on_error: str | None = None
+    """The query's policy for records that fail: "raise", "skip", or None for the default."""
+    dead_letters: str | None = None
+    """The topic for the records that the query skips."""
+    type: str | None = None
+    """The definition of a type alias from CREATE TYPE."""
+
+    @property
+    def declared(self) -> Declaration:
+        """The declaration parsed from the entry's CREATE statement.
+
+        Raises:
+            SqlError: The statement is invalid.
+        """
+        assert self.create is not None
+        found = declared_in(self.create, self.semantics)
+        if (
+            self.query and found.kind == "TABLE" and found.keys.format == "KAFKA"
+        ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
+            return msgspec.structs.replace(found, keys=msgspec.structs.replace(found.keys, format="PLAIN"))
+        return found
+
+    @property
+    def grace_ms(self) -> int | None:
+        """The delay of the WATERMARK in the entry's CREATE statement, if it has one."""
+        return None if self.create is None else _parsed(self.create).grace_ms
+
+
+def as_text(found: Found) -> str | dict[str, str]:
+    """Convert an inferred schema to the form that a catalogue entry stores."""
+    if isinstance(found, str):
+        return found
+    return {
+        name: type_text(type, is_key=True) + _FROM_TEXT * type.is_from_text for name, type in found.items()
+    }
+
+
+def from_text(found: str | dict[str, str]) -> Found:
+    """Convert a schema stored in a catalogue entry back to an inferred schema."""
+    if isinstance(found, str):
+        return found
+    types = {name: type_of(parse_type(text.removesuffix(_FROM_TEXT))) for name, text in found.items()}
+    return {
+        name: msgspec.structs.replace(
+            WHOLE if type == BIGINT else type, is_from_text=found[name].endswith(_FROM_TEXT)
+        )
+        for name, type in types.items()
+        if isinstance(type, SqlType)
+    }
+
+
+class ConcurrentChangeError(Exception):
+    """Another client changed an entry while a statement was changing it. The statement must start over."""
+
+
+_expected: Final[ContextVar[dict[str, bytes] | None]] = ContextVar("streamlog.sql.expected", default=None)
+"""The entries as the current statement knows them."""
+
+
+class Catalogue:
+    """The current entries of the catalogue, including those that other processes have written."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self.log = CatalogueLog(cluster)
+
+    def entries(self) -> dict[str, CatalogueEntry]:
+        """Return all entries in creation order, keyed by uppercase name."""
+        values = self.log.read().values
+        return {key: _decoded(value) for key, value in values.items() if not key.startswith(STATUS_PREFIX)}
+
+    @property
+    def end(self) -> int:
+        """The end offset of the topic. It changes whenever an entry changes."""
+        return self.log.read().end
+
+    def find(self, name: str) -> CatalogueEntry | None:
+        return self.versioned(name)[0]
+
+    def versioned(self, name: str) -> tuple[CatalogueEntry | None, int]:
+        """Return an entry and its revision, a number that changes whenever the entry is written."""
+        snapshot, key = self.log.read(), name.upper()
+        value = snapshot.values.get(key)
+        return None if value is None else _decoded(value), snapshot.offsets.get(key, -1)
+
+    def revision(self, name: str) -> int:
+        return self.log.read().offsets.get(name.upper(), -1)
+
+    @contextmanager
+    def editing(self) -> Iterator[None]:
+        """Make `put` fail in this block if another client has changed the entry since the block began."""
+        token = _expected.set(dict(self.log.read().values))
+        try:
+            yield
+        finally:
+            _expected.reset(token)
+
+    def put(self, name: str, entry: CatalogueEntry | None) -> None:
+        """Store an entry under `name` as a new revision, or delete the entry if `entry` is None.
+
+        Raises:
+            ConcurrentChangeError: See `editing`.
+        """
+        if entry is not None:
+            entry.name = name
+        key, value, expected = name.upper(), None if entry is None else _encoded(entry), _expected.get()
+        while True:
+            snapshot = self.log.read()
+            if expected is not None and snapshot.values.get(key) != expected.get(key):
+                raise ConcurrentChangeError(name)
+            if self.log.write(key, value, snapshot):
+                break
+        if expected is not None and value is not None:
+            expected[key] = value
+        elif expected is not None:
+            expected.pop(key, None)
+
+
+KINDS: Final[dict[str, type]] = {
+    kind.__name__: kind for kind in (bytes, date, datetime, Decimal, time, timedelta)
+}
+"""Parameter types that JSON lacks. They are stored as `{"is": "date", "value": "2026-01-05"}`."""
+
+
+def _encoded(entry: CatalogueEntry) -> bytes:
+    parameters = [
+        {"is": type(value).__name__, "value": value} if type(value) in KINDS.values() else value
+        for value in entry.parameters
+    ]
+    return msgspec.json.encode(msgspec.structs.replace(entry, parameters=parameters))
+
+
+def _decoded(data: bytes) -> CatalogueEntry:
+    entry = msgspec.json.decode(data, type=CatalogueEntry)
+    entry.parameters = [
+        msgspec.convert(value["value"], KINDS[value["is"]])
+        if isinstance(value, dict) and value.keys() == {"is", "value"} and value["is"] in KINDS
+        else value
+        for value in entry.parameters
+    ]
+    return entry
+
+
+@lru_cache(1024)
+def declared_in(text: str, semantics: int = SEMANTICS) -> Declaration:
+    """Parse a CREATE statement and return its declaration.
+
+    Raises:
+        SqlError: The statement is invalid.
+    """
+    return declared(text, _parsed(text), semantics)
+
+
+@lru_cache(1024)
+def _parsed(text: str) -> syntax.Create:
+    (create,) = parse(text)
+    assert isinstance(create, syntax.Create)
+    return create
+
+
+def create_text(
+    kind: str, name: str, columns: dict[str, SqlType], keys: Sequence[str], topic: str, **options: Any
+) -> str:
+    """Build the CREATE statement that declares the result of a query.
+
+    Args:
+        kind: "STREAM" or "TABLE".
+        name: The name of the stream or table.
+        columns: The column types, by name.
+        keys: The columns that are stored in the record key.
+        topic: The topic that holds the result.
+        **options: Additional options for the WITH clause. Options set to None are omitted.
+    """
+    role = " PRIMARY KEY" if kind == "TABLE" else " KEY"
+    shown = ", ".join(
+        f"{quoted(column)} {type_text(type, column in keys)}{role if column in keys else ''}"
+        for column, type in columns.items()
+    )
+    given = {"kafka_topic": topic, **({} if keys or kind == "STREAM" else {"key": ""}), **options}
+    written = ", ".join(f"{option}={_literal(value)}" for option, value in given.items() if value is not None)
+    return f"CREATE {kind} {quoted(name)} ({shown}) WITH ({written})"
+
+
+def type_text(type: SqlType, is_key: bool = False) -> str:
+    """Write a type for a declaration. The names of STRUCT fields are quoted unless they are plain words."""
+    type = _whole(type, is_key)
+    if type.element is not None:
+        return f"{type.name}<{'STRING, ' * (type.name == 'MAP')}{type_text(type.element)}>"
+    if not type.fields:
+        return str(type)
+    return f"STRUCT<{', '.join(f'{_field_name(name)} {type_text(one)}' for name, one in type.fields)}>"
+
+
+def _field_name(name: str) -> str:
+    try:
+        is_plain = name.isidentifier() and parse_type(f"STRUCT<{name} INT>").fields[0][0] == name
+    except SqlError:
+        is_plain = False
+    return name if is_plain else quoted(name)
+
+
+def _whole(type: SqlType, is_key: bool = False) -> SqlType:
+    """Return a type that can be written in a declaration, with ANY for parts that may hold other values."""
+    if type.name in ("ARRAY", "MAP"):
+        return SqlType(type.name, _whole(type.element or UNKNOWN))
+    if type.name == "STRUCT" and type.fields:
+        return SqlType(type.name, fields=tuple((name, _whole(one)) for name, one in type.fields))
+    if type.name == "DECIMAL" and type.precision is None:
+        return SqlType(ANY_DECIMAL)
+    return UNKNOWN if type.name == "STRUCT" or (type.may_have_fractions and not is_key) else type
+
+
+def quoted(name: str) -> str:
+    return '"' + name.replace('"', '""') + '"'
+
+
+def _literal(value: Any) -> str:
+    return str(value) if isinstance(value, int) else "'" + str(value).replace("'", "''") + "'"

@@ -1,0 +1,228 @@
+"""Encode and decode the columns and the window that are stored in a record key.
+
+    Format      One column                       Several columns
+    PLAIN       /cart                            ["/cart",5]
+    JSON        "/cart"                          {"page":"/cart","n":5}
+    DELIMITED   /cart, quoted if necessary       /cart,5
+    KAFKA       /cart, and numbers in binary
+    AVRO, PROTOBUF, JSON_SR: data with a registered schema; see `schema_encoding`
+
+A time window appends its start, as in /cart@1700000000000, and a session window its first and last
+millisecond, as in /cart@0-2000. Queries compute all their keys in the PLAIN format.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from math import isfinite
+from struct import pack
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.sql.columns.plan import WINDOW_COLUMNS
+from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.formats.column_decoders import (
+    NUMBERS,
+    from_cells,
+    identifying,
+    json_or_string,
+    json_values,
+    losses,
+    plain,
+    strings,
+    unpacked,
+)
+from streamlog.sql.formats.value_formats import Report, cells_of, column_name, line_of
+from streamlog.sql.functions.operators import item
+from streamlog.sql.functions.types import BIGINT, SqlType, text_of
+from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
+from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
+
+IN_KEYS: Final = (
+    *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
+)
+"""Types whose values can be recovered from the text of a key."""
+NULL_KEY: Final = b"\xff"
+"""The record key for NULL in a key of one column. No string or JSON value has these bytes."""
+_ONE_SPELLING: Final = ("STRING", "BYTES", "BOOLEAN", "INTEGER", "BIGINT", "ANY")
+EITHER: Final = "PLAIN OR JSON"
+"""The key format under `format='JSON'`, which reads JSON keys too but writes PLAIN ones."""
+
+
+class KeyLayout(msgspec.Struct, frozen=True):
+    """The layout of a topic's record keys."""
+
+    columns: tuple[tuple[str, SqlType], ...] = ()
+    format: str = "PLAIN"
+    window_ms: int | None = None
+    """The window size for windowed keys. It is 0 for session windows, whose keys include their end."""
+    delimiter: str = ","
+    registered: Any = None
+    """The `SchemaRows` of a format that uses the schema registry; see `Declared.bound`."""
+
+    @property
+    def names(self) -> list[str]:
+        return [name for name, _ in self.columns]
+
+    @property
+    def types(self) -> dict[str, SqlType]:
+        """The types of all columns that are read from the key, including the window bounds."""
+        return dict(self.columns) | ({} if self.window_ms is None else dict.fromkeys(WINDOW_COLUMNS, BIGINT))
+
+    @property
+    def needs_conversion(self) -> bool:
+        """Whether the keys are registered data, or JSON or delimited text that differs from the PLAIN format."""
+        if self.format in SCHEMA_TYPES:
+            return bool(self.columns)
+        if self.format not in ("JSON", "DELIMITED", EITHER) or not self.columns:
+            return False
+        return len(self.columns) > 1 or self.columns[0][1].name not in ("INTEGER", "BIGINT", "BOOLEAN")
+
+    def read(self, keys: Sequence[bytes | None], names: Sequence[str], report: Report | None = None) -> Block:
+        """Decode the named columns from record keys. Names that are not part of the key are ignored."""
+        found: Block = {}
+        if self.types.keys().isdisjoint(names):
+            return found
+        if self.window_ms is not None:
+            keys, found = without_windows(keys, self.window_ms)
+        if not set(self.names).isdisjoint(names):
+            found |= zip(self.names, self._decode(keys, report), strict=True)
+        return {name: found[name] for name in names if name in found}
+
+    def _decode(self, keys: Sequence[bytes | None], report: Report | None = None) -> list[Sequence[Any]]:
+        """Decode all the columns of keys that have no window."""
+        given: Sequence[Sequence[Any]]
+        if len(self.columns) == 1 and not self.needs_conversion:
+            given, columns = [keys], [plain(keys, self.columns[0][1], self.format == "KAFKA")]
+        else:
+            given = self._split(keys, report)
+            columns = [
+                from_cells(column, type)
+                if self.format == "DELIMITED"
+                else identifying(unpacked(column, type), type)
+                for (_, type), column in zip(self.columns, given, strict=True)
+            ]
+        if report is not None:
+            for (name, type), before, after in zip(self.columns, given, columns, strict=True):
+                if failed := [index for index in losses(before, after, type) if before[index] != NULL_KEY]:
+                    report(column_name(name, type), failed, before)
+        return columns
+
+    def _split(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Sequence[Any]]:
+        """Return the unconverted value of each column. A malformed key yields NULL in every column."""
+        if self.registered is not None:
+            columns: Sequence[Sequence[Any]] = self.registered.read(keys, report)
+            return columns
+        size, rows = len(self.columns), list[Any]()
+        is_exact = any(type.contains("DECIMAL") for _, type in self.columns)
+        if self.format == "DELIMITED":
+            cells = [None if key is None else cells_of(line_of(key), self.delimiter) for key in keys]
+            rows = [row and [cell or None for cell in row] for row in cells]
+        elif size == 1:
+            return [self._json_scalars(keys, is_exact)]
+        else:
+            rows = json_values(keys, is_exact)
+            if self.format != "PLAIN":
+                rows = [[item(row, one) for one in self.names] if type(row) is dict else row for row in rows]
+        failed = [index for index, row in enumerate(rows) if type(row) is not list or len(row) != size]
+        for index in failed:
+            rows[index] = [None] * size
+        if report is not None and (failed := [index for index in failed if keys[index] is not None]):
+            hint = "; JSON objects need key_format='JSON'" if self.format == "PLAIN" else ""
+            report(f"the key (expected {size} columns{hint})", failed, keys)
+        return list(zip(*rows, strict=True)) if rows else [()] * size
+
+    def _json_scalars(self, keys: Sequence[bytes | None], is_exact: bool) -> list[Any]:
+        """Decode single-column JSON keys. Strings may also be unquoted, as other programs write them."""
+        name = self.columns[0][1].name
+        if name not in ("STRING", "BYTES"):
+            return [json_or_string(key, is_exact) for key in keys]
+        unquoted = keys if name == "BYTES" else strings(keys)
+        return [
+            json_or_string(key) if key is not None and key[:1] == b'"' else text
+            for key, text in zip(keys, unquoted, strict=True)
+        ]
+
+    def write(self, columns: Sequence[Sequence[Any]]) -> list[bytes | None]:
+        """Encode the values of the key columns as one record key per row."""
+        rows = zip(*columns, strict=True)
+        if self.registered is not None:
+            written = self.registered.write(columns, len(columns[0]))
+            return [None if row == (None,) else key for row, key in zip(rows, written, strict=True)]
+        if self.format == "DELIMITED" and self.needs_conversion:
+            return [None if row == (None,) else delimited_line(row, self.delimiter) for row in rows]
+        if len(self.columns) == 1:
+            return [self._scalar(value) for value in columns[0]]
+        if self.format == "JSON":
+            return [msgspec.json.encode(dict(zip(self.names, row, strict=True))) for row in rows]
+        return [msgspec.json.encode(row, order="deterministic") for row in rows]
+
+    def _scalar(self, value: Any) -> bytes | None:
+        key = stored(value, self.columns[0][1], self.format)
+        if key is not None and (self.format == "JSON" or (self.format == EITHER and key[:1] == b'"')):
+            return msgspec.json.encode(value, order="deterministic")
+        return key
+
+    def converted(self, keys: Sequence[bytes | None], to: KeyLayout) -> list[bytes | None]:
+        """Encode keys in another format, keeping their windows. Malformed keys remain unchanged."""
+        parts = [
+            (key, b"", b"") if key is None or self.window_ms is None else key.rpartition(b"@") for key in keys
+        ]
+        columns = self._decode([key for key, _, _ in parts])
+        rows = zip(*columns, strict=True)
+        return [
+            key if new is None or row.count(None) == len(row) else new + separator + window
+            for key, new, row, (_, separator, window) in zip(
+                keys, to.write(columns), rows, parts, strict=True
+            )
+        ]
+
+    def as_plain(self) -> KeyLayout:
+        """Return the same layout in the PLAIN format."""
+        return KeyLayout(self.columns, window_ms=self.window_ms)
+
+    def identities(self, keys: list[bytes | None]) -> list[bytes | None]:
+        """Return bytes that are equal for equal keys, such as 7.5 and 7.50, or objects with other spacing."""
+        if self.needs_conversion or any(type.name not in _ONE_SPELLING for _, type in self.columns):
+            return self.converted(keys, self.as_plain())
+        return keys
+
+
+def is_null(key: bytes) -> bool:
+    """Return whether a PLAIN key of one column that is not BYTES stands for NULL."""
+    return key == NULL_KEY
+
+
+def contains_null(key: bytes) -> bool:
+    """Return whether any column of a PLAIN key of several columns is NULL."""
+    return b"null" in key and type(parts := json_or_string(key)) is list and None in parts
+
+
+def stored(value: Any, type: SqlType, format: str) -> bytes | None:
+    """Serialize one value as a record key, or as a single-column record value."""
+    if value is None or isinstance(value, bytes):
+        return value
+    if format == "KAFKA" and type.name in NUMBERS:
+        return pack(NUMBERS[type.name], value)
+    if isinstance(value, float) and not isfinite(value):
+        return text_of(value).encode()
+    value = msgspec.to_builtins(value)  # Dates and times become strings.
+    return value.encode() if isinstance(value, str) else msgspec.json.encode(value, order="deterministic")
+
+
+def without_windows(keys: Sequence[bytes | None], size_ms: int) -> tuple[list[bytes | None], Block]:
+    """Split windowed keys into the plain keys and the window start and end columns."""
+    parts = [(None, b"", b"") if key is None else key.rpartition(b"@") for key in keys]
+    marks = {mark for _, _, mark in parts}
+    spans = {mark: _span(mark, size_ms) for mark in marks}
+    found = [spans[mark] for _, _, mark in parts]
+    starts, ends = zip(*found, strict=True) if found else ((), ())
+    return [key for key, _, _ in parts], dict(zip(WINDOW_COLUMNS, (starts, ends), strict=True))
+
+
+def _span(mark: bytes, size_ms: int) -> tuple[int | None, int | None]:
+    start, _, last = mark.partition(b"-")
+    if not start.isdigit() or (last and not last.isdigit()):
+        return None, None
+    return int(start), int(last) if last else int(start) + size_ms

@@ -1,0 +1,99 @@
+"""Aggregates over types that JSON cannot represent, for persistent and push queries.
+
+    MAX(price)    state "12.35", next value 9.50    -->    12.35, although "9.50" sorts higher as a string
+
+The state stores such values as strings. Aggregates that add or compare them receive them as their SQL types.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from itertools import cycle
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.sql.formats.column_decoders import from_json
+from streamlog.sql.functions.aggregates import SqlAggregate
+from streamlog.sql.functions.types import SqlType, cast, text_of
+from streamlog.streams.rows.expressions import Selector
+from streamlog.streams.steps.aggregates import Aggregate
+
+_STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
+"""Types whose values are stored as strings in a state store."""
+_IN_ORDER: Final = ("DATE", "TIME", "TIMESTAMP")
+"""Types whose strings sort in the same order as their values."""
+
+
+def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
+    """Return whether an aggregate needs typed values for these arguments instead of the stored strings."""
+    names = [type.name for type in types]
+    if about.name == "HISTOGRAM":  # Its keys are formatted differently from JSON.
+        return names[0] in (*_IN_ORDER, "BOOLEAN")
+    if about.name == "STRING_AGG_DISTINCT":
+        return names[0] in _STORED_AS_STRINGS
+    if len(names) == 1 and names[0] in _IN_ORDER:
+        return False
+    return (about.takes_numbers or about.compares or len(names) > 1) and not set(names).isdisjoint(
+        _STORED_AS_STRINGS
+    )
+
+
+def read_back(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+    """Convert a column of stored states to values of the given type."""
+    return from_json(column, type) if any(name in str(type) for name in _STORED_AS_STRINGS) else column
+
+
+class ExactFold(Aggregate):
+    """A wrapper that passes typed values to another aggregate and stores its state as strings."""
+
+    def __init__(self, of: Aggregate, argument: Selector, types: Sequence[SqlType]) -> None:
+        """Wrap the aggregate `of`, whose arguments have the given `types`."""
+        super().__init__(argument)
+        self.name, self.holds = of.name, 2 if of.holds == 2 else 0
+        self.commutes = of.commutes
+        # Drop the precision of the types, because a sum can have more digits than its operands.
+        self._of, self._types = of, [SqlType(type.name) for type in types]
+
+    def gather(self, values: list[Any]) -> Any:
+        return msgspec.to_builtins(self._of.gather(values))
+
+    def join(self, state: Any, partial: Any) -> Any:
+        return msgspec.to_builtins(self._of.join(self._read(state), self._read(partial)))
+
+    def combined(self, partial: Any, later: Any) -> Any:
+        return msgspec.to_builtins(self._of.combined(self._read(partial), self._read(later)))
+
+    def split(self, partial: Any) -> tuple[Any, Any]:
+        return self._of.split(partial)
+
+    def merge(self, state: Any, later: Any) -> Any:
+        return msgspec.to_builtins(self._of.merge(self._read(state), self._read(later)))
+
+    def remove(self, state: Any, partial: Any) -> Any:
+        return msgspec.to_builtins(self._of.remove(self._read(state), self._read(partial)))
+
+    def result(self, state: Any) -> Any:
+        return msgspec.to_builtins(self._of.result(self._read(state)))
+
+    def _read(self, state: Any) -> Any:
+        """Convert a stored state to typed values.
+
+        The state is a single value, a list (of values of one argument, or of one value per argument), or a
+        dict that counts the occurrences of each string.
+        """
+        if isinstance(state, dict):
+            counts: Counter[str] = Counter()
+            for text, count in state.items():
+                counts[text_of(_value(text, self._types[0]))] += count
+            return counts
+        if isinstance(state, (list, tuple)):
+            return [_value(one, type) for one, type in zip(state, cycle(self._types), strict=False)]
+        return _value(state, self._types[0])
+
+
+def _value(one: Any, type: SqlType) -> Any:
+    if type.name == "BYTES":
+        return from_json([one], type)[0]
+    return cast(one, type) if isinstance(one, str) and type.name != "STRING" else one

@@ -1,0 +1,199 @@
+"""The keys and states of a GROUP BY: which `streams` aggregates compute them, and how they become columns.
+
+    GROUP BY page          key "/cart"             state of one aggregate: stored directly
+    GROUP BY page, city    key ["/cart","Oulu"]    state of several: [2, 7]
+
+Grouping values are read back from the key, so the state holds only aggregates, and an updated table row
+contributes nothing that cannot be retracted. If a grouping value cannot be read back, the state stores the
+value as well.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import AggregateCall
+from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.formats.column_decoders import conformed
+from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
+from streamlog.sql.functions.identity import storable
+from streamlog.sql.functions.table_accumulators import exact_total
+from streamlog.sql.functions.types import DECIMAL, SqlType, text_of
+from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.persistent.catalogue.keys import KeyLayout
+from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
+from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.steps.aggregates import Aggregate, Aggregates, count
+from streamlog.streams.steps.aggregates.members import OfSorted
+
+
+class _GroupValue(Aggregate):
+    """An aggregate that stores the grouping value when its type cannot be recovered from the key."""
+
+    name = "group"
+    holds = 1
+    commutes = True
+
+    def gather(self, values: list[Any]) -> Any:
+        return values[-1]
+
+    def join(self, state: Any, partial: Any) -> Any:
+        return partial
+
+    def remove(self, state: Any, partial: Any) -> Any:
+        return state
+
+
+class GroupStates:
+    """The aggregates of one GROUP BY.
+
+    Attributes:
+        aggregates: The `streams` aggregates.
+        counter: The position of the one that counts the rows.
+    """
+
+    def __init__(
+        self,
+        rows: RowExpressions,
+        key_types: Sequence[SqlType],
+        folds: Sequence[tuple[AggregateCall, Sequence[SqlType]]],
+        window: syntax.Window | None,
+        *,
+        stored: Mapping[int, StreamExpression],
+        is_table: bool,
+        is_standard: bool,
+    ) -> None:
+        """Choose the aggregates.
+
+        Args:
+            rows: The compiler of expressions over the input.
+            key_types: The type of each grouping expression.
+            folds: The aggregate calls, each with the types of its arguments.
+            window: The WINDOW clause.
+            stored: The grouping values to keep in the state, by position.
+            is_table: Whether rows can be retracted.
+            is_standard: Whether SUM and AVG over a table must forget a retracted value completely.
+        """
+        self._rows, self._is_table, self._is_standard = rows, is_table, is_standard
+        self._folds = [fold for fold, _ in folds]
+        self._arguments: dict[Any, StreamExpression] = {}
+        window_ms = None if window is None else 0 if window.kind == "SESSION" else window.size_ms
+        self._keys = KeyLayout(
+            tuple((f"group {number}", type) for number, type in enumerate(key_types)), window_ms=window_ms
+        )
+        self._stored = {f"group {number}": f"group{number or ''}" for number in stored}
+        parts = {f"a{number}": self._aggregate(*fold) for number, fold in enumerate(folds)}
+        parts |= {self._stored[f"group {number}"]: _GroupValue(value) for number, value in stored.items()}
+        counts = [number for number, fold in enumerate(self._folds) if fold.about is COUNT_ROWS]
+        self.counter = counts[0] if counts else len(parts)
+        if not counts:
+            parts["n"] = count()  # The group must exist even if all its values are NULL.
+        self._names = list(parts)
+        one = parts.popitem()[1] if len(parts) == 1 else None
+        has_sessions = window is not None and window.kind == "SESSION"
+        self.aggregates = Aggregates(
+            one, parts, is_table=is_table, allows_members=not has_sessions, emits_states=True
+        )
+
+    def _argument(self, expression: syntax.Expression) -> StreamExpression:
+        """Compile an argument. Aggregates that get the same object share its evaluation."""
+        known = shape(expression)
+        if known not in self._arguments:
+            self._arguments[known] = self._rows.of(expression)
+        return self._arguments[known]
+
+    def _aggregate(self, fold: AggregateCall, types: Sequence[SqlType]) -> Aggregate:
+        about = fold.about
+        if not fold.arguments:
+            return about.make(None, *fold.constants)
+        given = list(map(self._argument, fold.arguments))
+        is_exact = needs_values(about, types)
+        takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
+        has_own_state = self._is_table and (
+            is_sorted(fold) or (self._is_standard and about.name in ("SUM", "AVG"))
+        )
+        """Whether the state is new enough to hold values of any type."""
+
+        def compute(rows: list[Any]) -> list[Any]:
+            columns = [one.compute(rows) for one in given]
+            if takes_numbers:
+                columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
+            elif about.compares:  # Undeclared columns may hold values of other types.
+                columns[0] = list(conformed(columns[0], types[0]))
+            if about.name == "STRING_AGG":
+                columns = [[None if one is None else text_of(one) for one in columns[0]]]
+            elif not is_exact and not has_own_state:
+                columns = [storable(column) for column in columns]
+            if len(columns) == 1:
+                return columns[0]
+            return [None if None in row else row for row in zip(*columns, strict=True)]
+
+        is_plain = (
+            not is_exact
+            and len(given) == 1
+            and not takes_numbers
+            and fold.type.name in ("BIGINT", "INTEGER", "DOUBLE")
+        )
+        selector = given[0] if is_plain else StreamExpression(", ".join(map(repr, given)), compute)
+        if self._is_table and about.for_tables is not None:  # JSON can represent the states of these.
+            return about.for_tables(selector, *fold.constants)
+        if has_own_state and not is_sorted(fold):
+            return exact_total(selector, types[0], is_average=about.name == "AVG")
+        made = about.make(selector, *fold.constants)
+        return ExactFold(made, selector, types) if is_exact and not has_own_state else made
+
+    def from_legacy(self, state: list[Any]) -> Any:
+        """Convert a legacy state, which starts with the grouping value. See `migration`."""
+        group, *parts = state
+        if self._stored:
+            parts.append(group)
+        if "n" in self._names:
+            parts.append(1)  # This only marks the group as present; streams never decrement it.
+        return parts[0] if self.aggregates.is_single else parts
+
+    def key_columns(self, keys: Sequence[bytes | None], used: Collection[str]) -> Block:
+        """Return the grouping values and window bounds among `used` that are read from record keys."""
+        return self._keys.read(keys, [name for name in used if name not in self._stored])
+
+    def state_columns(self, states: list[Any], used: Collection[str]) -> Block:
+        """Return the other columns among `used`, given the states."""
+        results = dict(zip(self._names, self.aggregates.result_columns(states), strict=True))
+        found: Block = {name: results[part] for name, part in self._stored.items() if name in used}
+        for number, fold in enumerate(self._folds):
+            if f"aggregate {number}" not in used:
+                continue
+            type = DECIMAL if is_decimal_average(fold) else fold.type
+            column = read_back(results[f"a{number}"], type)
+            if fold.about.of_nothing is not None and has_none(column):
+                column = [fold.about.of_nothing if one is None else one for one in column]
+            found[f"aggregate {number}"] = column
+        return found
+
+    def row_counts(self, states: list[Any]) -> Sequence[Any]:
+        """Return the number of rows in each group."""
+        return self.aggregates.as_columns(states)[self.counter]
+
+
+def is_decimal_average(fold: AggregateCall) -> bool:
+    """Return whether an aggregate's results are decimals although its type is DOUBLE."""
+    return fold.about.name in ("AVG", "AVG_DISTINCT") and fold.types[0].name == "DECIMAL"
+
+
+def is_sorted(fold: AggregateCall) -> bool:
+    """Return whether an aggregate over a table keeps the sorted values of each group."""
+    return fold.about.for_tables is None and isinstance(fold.aggregate.with_members(True), OfSorted)
+
+
+def retraction_error(fold: AggregateCall) -> str | None:
+    """Return a message if an aggregate cannot retract the updated rows of a table, or else None."""
+    if fold.about.for_tables is not None or fold.aggregate.with_members(True).can_retract:
+        return None
+    call = fold.about.name + (" with these arguments" if fold.about.name.startswith("COLLECT") else "")
+    return (
+        f"{call} is not supported on a table because it depends on the order of the rows and cannot retract "
+        "updated ones. Use MIN, MAX or ARG_MAX, or, to aggregate over the full history, create a stream on the "
+        "table's topic and group that instead"
+    )

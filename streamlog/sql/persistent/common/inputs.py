@@ -1,0 +1,292 @@
+"""The inputs of persistent and push queries: records decoded to rows with only the columns in use.
+
+    topic --> Row(page, ms) --> a stream      every record
+                            --> a table       the latest row per key, with its changes
+
+With one source, columns keep their names. With several, they are named `number.column`: `0.page`, `1.city`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
+from itertools import repeat
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.sql import provenance, syntax
+from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.formats.column_decoders import can_be_field, plain
+from streamlog.sql.formats.event_time import EventTime
+from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
+from streamlog.sql.persistent.common.flows import RowFlow
+from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
+from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.topology import plain_name
+from streamlog.streams.steps.processor import batches
+
+if TYPE_CHECKING:
+    from streamlog.sql.persistent.catalogue.declarations import Declaration
+    from streamlog.streams.app import Streams
+    from streamlog.streams.steps.processor import Batch
+    from streamlog.streams.stream import Stream
+
+
+_JSON_NATIVE: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE")
+"""Types that JSON represents natively."""
+_KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
+"""Types for which equal values serialize to equal keys."""
+_NO_KEY: Final = object()
+_CONVERTED_KEYS_MAX: Final = 10_000
+
+
+class QuerySource(msgspec.Struct):
+    """One source of a query."""
+
+    name: str
+    """The name or alias that the query uses."""
+    source: TopicSource
+    is_table: bool = False
+    key: str | None = None
+    """The column whose value equals the record key."""
+    key_type: SqlType = UNKNOWN
+    has_plain_key: bool = True
+    """Whether the record key has the same bytes as any other key built from the same value."""
+    keys: KeyLayout = KeyLayout()
+    """The declared layout of the record key."""
+    in_keys: Sequence[str] = ()
+    """The columns that make up the record key, if there are several."""
+    has_values: bool = True
+    """Whether a null value is a tombstone. False for value_format='NONE', where every value is null."""
+    event_time: EventTime | None = None
+    grace_ms: int | None = None
+    """The delay of its declared WATERMARK."""
+
+    @property
+    def is_keyed(self) -> bool:
+        """Whether equal values of the key column have equal keys. Tables are rekeyed to ensure this."""
+        return self.key is not None and (self.has_plain_key or self.is_table)
+
+
+def side_of(
+    node: syntax.TableReference, known: Declaration | None, source: TopicSource, query: syntax.Query
+) -> QuerySource:
+    """Describe a source of a query. `known` is its declaration, if it has one."""
+    name, is_table = node.alias or node.name, known is not None and known.kind == "TABLE"
+    if known is None or known.columns is None:
+        return QuerySource(
+            name,
+            source,
+            is_table,
+            source.key_name,
+            has_plain_key=not source.has_registered_keys,
+            event_time=source.event_time,
+        )
+    event_time = source.event_time
+    needs_time = any(
+        isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)
+        for part in parts_of(query)
+    )
+    if event_time is None and needs_time and not is_table and source.semantics != FIRST_SEMANTICS:
+        # The windows of a pull query use whichever column is called rowtime.
+        event_time = next((EventTime(one) for one in known.order if one.lower() == "rowtime"), None)
+    key = known.key_column
+    type = UNKNOWN if key is None else source.columns.get(key, UNKNOWN)
+    return QuerySource(
+        name,
+        source,
+        is_table,
+        key,
+        type,
+        type.name in _KEYS and (known.keys.format != "KAFKA" or type == STRING),
+        known.keys,
+        () if key is not None else known.keys.names,
+        known.value_format != "NONE",
+        event_time,
+    )
+
+
+class SingleSource:
+    """The input of a query that has only one source."""
+
+    def __init__(self, side: QuerySource) -> None:
+        self._side = side
+        self.table = side.source
+        self.is_table = side.is_table
+        self.partitions = side.source.partitions
+        self.topics = [side.source.name]
+        self.in_keys = side.in_keys
+        self.key_columns = side.keys.names if side.keys.window_ms is None else []
+
+    def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> RowFlow:
+        """Return the rows with the given columns.
+
+        If `keeps` is true, a table stores the latest row per key so that each change includes the old row.
+        """
+        return flow_of(app, self._side, {name: name for name in names}, keeps)
+
+
+def flow_of(
+    app: Streams,
+    side: QuerySource,
+    columns: Mapping[str, str],
+    keeps: bool = True,
+    partitions: int | None = None,
+    key: str | None = None,
+) -> RowFlow:
+    """Build the flow of rows for one source.
+
+    Args:
+        app: The application to add the steps to.
+        side: The source.
+        columns: Maps the query's name for each column to its name in the source.
+        keeps: Whether a table stores the latest row per key.
+        partitions: The partition count to repartition to, if any.
+        key: The query's name for the key column. It is given only for the sources of a join.
+    """
+    source = side.source
+    not_in_values = [name for name, own in columns.items() if not source.are_fields([own])]
+    """Columns stored outside the record value. They are added to the rows after decoding."""
+    within = [name for name in columns if name not in not_in_values]
+    ordered = {name: columns[name] for name in [*within, *not_in_values]}
+    shape = RowSchema(
+        {name: source.columns[own] for name, own in ordered.items()},
+        ordered,
+        frozenset() if source.is_declared else frozenset(ordered),
+        frozenset(not_in_values if source.is_declared else ordered),
+    )
+    stream: Stream[Any, Any] = source.stream(app, side.event_time)
+    moves = partitions not in (None, source.partitions)
+    converts = _needs_plain_keys(side, is_joined=key is not None)
+    if side.is_table and side.key is not None and not side.has_plain_key and not converts:
+        stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
+        side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
+    if columns or not side.has_values or side.is_table or converts:
+        read = RowDecoder(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
+        stream = batches(stream, read, shape.type, is_by_row=True)
+    if side.is_table and not keeps:
+        stream = stream.filter(
+            StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
+        )
+    if converts:
+        stream, moves = stream.process(key_converter(side.keys, side.keys.as_plain()), value=shape.type), True
+    if moves and partitions is not None:
+        stream = stream.repartition(partitions)
+    of: Any = stream
+    if side.is_table and keeps:
+        of = stream.to_table(plain_name(f"rows-of-{side.name.lower()}"))
+    keys = frozenset([key or side.key or ""] if side.is_keyed else ())
+    return RowFlow(of, shape, side.is_table, keys, None if moves else source.partitions)
+
+
+def _needs_plain_keys(side: QuerySource, is_joined: bool) -> bool:
+    """Return whether JSON, delimited or multi-column keys must be converted to match computed keys."""
+    if side.keys.needs_conversion:
+        return side.is_table or side.is_keyed
+    is_composite = side.is_table and is_joined and len(side.keys.columns) > 1
+    return is_composite and any(type.name not in _KEYS for _, type in side.keys.columns)
+
+
+def key_converter(keys: KeyLayout, to: KeyLayout) -> Callable[[Any], Any]:
+    """Return a step that converts record keys to another format."""
+    convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to)[0])
+
+    def convert_key(record: Any) -> Any:
+        return convert(record.key), record.value
+
+    return convert_key
+
+
+class RowDecoder:
+    """A `streams` step that decodes records to rows."""
+
+    def __init__(
+        self,
+        side: QuerySource,
+        shape: RowSchema,
+        columns: Mapping[str, str],
+        not_in_values: Sequence[str],
+        needs_key: bool,
+    ) -> None:
+        """Prepare the decoder.
+
+        Args:
+            side: The source.
+            shape: The shape of the rows.
+            columns: Maps the query's name for each column to its name in the source.
+            not_in_values: The columns that are stored outside the record value.
+            needs_key: Whether records without a key are marked to be dropped.
+        """
+        source, names = side.source, list(columns.values())
+        self.__name__ = f"{', '.join(names) or 'records'} of {source.name}"
+        self._side, self._shape, self._names, self._needs_key = side, shape, names, needs_key
+        self._not_in_values = {columns[name]: shape.fields[name] for name in not_in_values}
+        fields = [name for name in names if name not in self._not_in_values]
+        is_simple = all(map(can_be_field, fields)) and (
+            not source.is_declared or all(source.columns[name].name in _JSON_NATIVE for name in fields)
+        )
+        self._format = source.rows_as(shape.type, fields) if fields and is_simple else None
+        self._kinds = {shape.type, type(None)} if side.has_values else {shape.type}
+
+    def __call__(self, batch: Batch) -> list[Any]:
+        rows = self._directly(batch)
+        if rows is None:
+            rows = self._by_column(batch)
+        provenance.announce(
+            provenance.BlockOrigin(lambda: self._columns(rows), lambda index: _position(batch, index))
+        )
+        keys = batch.stored_keys
+        if self._needs_key and has_none(keys):
+            return [_NO_KEY if key is None else row for key, row in zip(keys, rows, strict=True)]
+        return rows
+
+    def _columns(self, rows: list[Any]) -> Block:
+        fields = zip(self._names, self._shape.fields.values(), strict=True)
+        return {name: [getattr(row, field, None) for row in rows] for name, field in fields}
+
+    def _directly(self, batch: Batch) -> list[Any] | None:
+        """Decode values directly to rows in one pass. Return None if this fast path does not apply."""
+        if self._format is None:
+            return None
+        try:
+            rows = self._format.decode(batch.records)
+        except Exception:  # A field is missing or has a different type.
+            return None
+        if not set(map(type, rows)) <= self._kinds:
+            return None
+        if self._not_in_values:
+            if has_none(rows):
+                return None
+            block = self._side.source.columns_of(batch, list(self._not_in_values))
+            for name, field in self._not_in_values.items():
+                deque(map(setattr, rows, repeat(field), block[name]), maxlen=0)
+        return rows
+
+    def _by_column(self, batch: Batch) -> list[Any]:
+        values, make = batch.records, self._shape.type
+        block = self._side.source.columns_of(batch, self._names)
+        columns = [block[name] for name in self._names]
+        rows = list(map(make, *columns)) if columns else [make() for _ in values]
+        if self._side.has_values and has_none(values):
+            return [None if value is None else row for value, row in zip(values, rows, strict=True)]
+        return rows
+
+
+def _position(batch: Batch, index: int) -> provenance.Position:
+    columns, at = batch.read_from[index]
+    return columns.topic, columns.partition, columns.offsets[at]
+
+
+def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
+    """Return a step that re-encodes record keys in the PLAIN format, so that they match computed keys."""
+
+    def under_plain_key(record: Any) -> Any:
+        (key,) = plain([record.key], type, is_binary)
+        return None if key is None else (stored(key, type, "PLAIN"), record.value)
+
+    return under_plain_key

@@ -1,0 +1,110 @@
+"""Serialize and write the results of a query, with the key format and the event time of their target."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from copy import copy
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from streamlog.columns import Columns
+from streamlog.record import NO_OFFSET, Record
+from streamlog.sql import syntax
+from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
+from streamlog.sql.functions.types import SqlType
+from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.persistent.catalogue.keys import EITHER
+from streamlog.sql.persistent.common.inputs import key_converter
+from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
+from streamlog.streams.rows.batch import has_none
+
+if TYPE_CHECKING:
+    from streamlog.sql.formats.event_time import EventTime
+    from streamlog.sql.persistent.catalogue.declarations import Declaration
+    from streamlog.streams.steps.processor import Batch
+    from streamlog.streams.stream import Stream
+
+
+def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
+    """Make a literal exact if it is inserted into a DECIMAL column."""
+    if type.name == "DECIMAL" and isinstance(expression, syntax.Literal) and expression.digits:
+        return replace(expression, value=Decimal(expression.digits), digits="")
+    return expression
+
+
+def serialized(
+    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Sequence[Any]
+) -> StreamExpression:
+    """Return an expression that computes the value columns of the target and serializes them. None stays None."""
+    computes, encode = [rows.compute(one) for one in columns], target.encoder()
+
+    def select(some: list[Any]) -> list[Any]:
+        found = encode([compute(some) for compute in computes], len(some))
+        if has_none(some):
+            return [None if row is None else one for row, one in zip(some, found, strict=True)]
+        return found
+
+    return StreamExpression(", ".join(written(one, parameters) for one in columns), select)
+
+
+def encoded_key(
+    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Sequence[Any]
+) -> StreamExpression:
+    """Return an expression that computes keys in the target's key format."""
+    computes, text = (
+        [rows.compute(one) for one in columns],
+        ", ".join(written(one, parameters) for one in columns),
+    )
+    return StreamExpression(text, lambda some: target.keys.write([compute(some) for compute in computes]))
+
+
+def write_results(
+    results: Stream[Any, Any], target: Declaration, has_final_keys: bool, sets_time: bool
+) -> None:
+    """Add the last steps of a query.
+
+    Args:
+        results: The serialized rows.
+        target: The stream or table to write to.
+        has_final_keys: Whether the keys are already in the target's format rather than in the PLAIN format.
+        sets_time: Whether the target's timestamp column, if any, becomes the timestamp of the records.
+    """
+    keys = target.keys
+    if keys.needs_conversion and keys.format != EITHER and not has_final_keys:
+        results = _with_raw_keys(results).process(key_converter(keys.as_plain(), keys), value="bytes")
+    if sets_time and target.event_time is not None:
+        results = _with_event_time(_with_raw_keys(results), target, target.event_time)
+    results.to(target.topic)
+
+
+def _with_raw_keys(stream: Stream[Any, Any]) -> Stream[Any, Any]:
+    """Return the same stream, with keys that functions receive as bytes."""
+    stream = copy(stream)
+    stream.key_format = stream.program.format(None, "key")
+    return stream
+
+
+def _with_event_time(
+    results: Stream[Any, Any], target: Declaration, event_time: EventTime
+) -> Stream[Any, Any]:
+    """Set each record's timestamp to the time that a reader of the target would find in it."""
+    source = TopicSource(results.program.cluster.consumer, target.topic, 0, "", target.layout())
+    rule = source.time_rule(event_time)
+
+    def read_times(batch: Batch) -> list[Any]:
+        offsets = range(len(batch))
+        part = Columns(
+            target.topic, NO_PARTITION, offsets, batch.timestamps, batch.stored_keys, batch.records
+        )
+        times, errors = rule.extract(part, 0)
+        return [(errors.get(index), times[index], value) for index, value in enumerate(batch.records)]
+
+    def set_time(record: Any) -> Any:
+        error, time_ms, value = record.value
+        if error is not None:
+            raise error
+        return Record(target.topic, record.partition, NO_OFFSET, time_ms, record.key, value, record.headers)
+
+    return results.batches(read_times).process(set_time, value="bytes")

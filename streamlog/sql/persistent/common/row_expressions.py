@@ -1,0 +1,249 @@
+"""Compile SQL expressions to `streams` expressions, usable wherever `col.price * col.ms` is.
+
+    clicks.page, ms / 1000  -->  Shape: page is f0, ms is f1  -->  lambda rows: [... r.f1 ... for r in rows]
+
+A row is an object with one field for each column that the query uses. A record without a value is None and
+evaluates to None. Declared columns hold values of known types, so an expression over them is compiled once.
+The types of other columns are inspected in each batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from datetime import date, datetime, time
+from decimal import Decimal
+from math import isfinite
+from typing import Any, Final
+from urllib.parse import quote
+
+import msgspec
+
+from streamlog.errors import SqlError
+from streamlog.sql import provenance, syntax
+from streamlog.sql.columns.compiler import Compiler
+from streamlog.sql.columns.plan import ExpressionEvaluator
+from streamlog.sql.columns.scope import Scope, ScopeColumn
+from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
+from streamlog.sql.functions.identity import storable, unified
+from streamlog.sql.functions.types import SqlType, text_of
+from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.streams.rows.batch import types_in
+from streamlog.streams.rows.expressions import Expression
+
+Compute = Callable[[list[Any]], list[Any]]
+_PYTHON: Final = {
+    "BOOLEAN": bool, "INTEGER": int, "BIGINT": int, "DOUBLE": float, "DECIMAL": Decimal, "STRING": str,
+    "BYTES": bytes, "DATE": date, "TIME": time, "TIMESTAMP": datetime,
+}  # fmt: skip
+"""The Python type of each SQL type, used to decode rows from a state store or repartition topic."""
+_PLAIN: Final = ("STRING", "BOOLEAN", "INTEGER", "BIGINT")
+"""Types whose values can be used as keys without conversion."""
+
+
+class StreamExpression(Expression):
+    """A SQL expression in the form that `streams` operators accept."""
+
+    __slots__ = ("compute",)
+
+    def __init__(self, text: str, compute: Compute) -> None:
+        super().__init__("{r}{r}", (), (), text)  # Not a single field: the whole value is needed.
+        self.compute = compute
+
+    def _compiled(self, by_item: bool) -> Compute:
+        return self.compute
+
+
+class RowSchema:
+    """The columns of a row and the struct type that holds them."""
+
+    def __init__(
+        self,
+        columns: Mapping[str, SqlType],
+        called: Mapping[str, str],
+        unsure: frozenset[str],
+        optional: frozenset[str] = frozenset(),
+    ) -> None:
+        """Define the row type.
+
+        Args:
+            columns: The column types, by name.
+            called: The serialized name of each column, as written to a state store.
+            unsure: The undeclared columns, which may hold values of any type.
+            optional: The columns that may be missing from a record value. They must come last.
+        """
+        self.columns, self.unsure = dict(columns), unsure
+        self.fields = {name: f"f{number}" for number, name in enumerate(columns)}
+        types = {name: Any if name in unsure else _type(type) for name, type in columns.items()}
+        self.type: type[Any] = msgspec.defstruct(
+            "Row",
+            [
+                (self.fields[name], type, None) if name in optional else (self.fields[name], type)
+                for name, type in types.items()
+            ],
+            rename={
+                self.fields[name]: called[name] if can_be_field(called[name]) else quote(called[name])
+                for name in columns
+            },
+            gc=False,
+        )
+
+
+def _type(type: SqlType) -> Any:
+    python: Any = _PYTHON.get(type.name)
+    return Any if python is None else python | None
+
+
+class RowExpressions:
+    """Compiles the expressions of a query for rows of one shape."""
+
+    def __init__(
+        self,
+        text: str,
+        expressions: ExpressionEvaluator,
+        shape: RowSchema,
+        parameters: Sequence[Any],
+        semantics: int = FIRST_SEMANTICS,
+    ) -> None:
+        self._semantics = semantics
+        self._text, self._expressions, self._shape, self._parameters = text, expressions, shape, parameters
+
+    def of(self, expression: syntax.Expression) -> StreamExpression:
+        """Compile an expression for use with `streams` operators."""
+        return StreamExpression(written(expression, self._parameters), self.compute(expression))
+
+    def key(self, expressions: Sequence[syntax.Expression], is_of_join: bool = False) -> StreamExpression:
+        """Return an expression that computes a record key for each row.
+
+        Args:
+            expressions: The parts of the key. Several parts are serialized as a list.
+            is_of_join: Whether this is a join key. If any part is NULL, so is the key, and it matches
+                nothing.
+        """
+        computes = [self._part_of_key(one) for one in expressions]
+        text = ", ".join(written(one, self._parameters) for one in expressions)
+        if len(computes) == 1:
+            if is_of_join and self._expressions.check(expressions[0]).type.name == "BYTES":
+                return StreamExpression(
+                    text, self.compute(expressions[0])
+                )  # Tables store BYTES keys unencoded.
+            return StreamExpression(text, computes[0])
+
+        def several(rows: list[Any]) -> list[Any]:
+            keys = list(zip(*(compute(rows) for compute in computes), strict=True))
+            return [None if None in key else key for key in keys] if is_of_join else keys
+
+        return StreamExpression(f"[{text}]", several)
+
+    def _part_of_key(self, expression: syntax.Expression) -> Compute:
+        compute = self._storable(expression)
+        if self._semantics == FIRST_SEMANTICS or self._expressions.check(expression).type.name != "DOUBLE":
+            return compute
+        # -0.0 equals 0.0, but would be a different key.
+        return lambda rows: [one + 0.0 if type(one) is float else one for one in compute(rows)]
+
+    def _storable(self, expression: syntax.Expression) -> Compute:
+        compute, type = self.compute(expression), self._expressions.check(expression).type
+        if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
+            return lambda rows: _fitted(compute(rows), type)
+        if self._semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
+            # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
+            return lambda rows: _finite(storable(conformed(compute(rows), type)))
+        return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))
+
+    def are_numbers(self, expression: syntax.Expression) -> bool:
+        """Return whether the declared types guarantee that all results are numbers of the same type."""
+        names, type = self._expressions.used([expression]), self._expressions.check(expression).type
+        if type.name == "DOUBLE" and any(self._shape.columns[name].name == "DECIMAL" for name in names):
+            return False
+        return type.is_number and self._shape.unsure.isdisjoint(names)
+
+    def compute(self, expression: syntax.Expression) -> Compute:
+        """Return a function that evaluates an expression for a list of rows. A None row yields None."""
+        names = self._expressions.used([expression])
+        if not names:
+            return lambda rows: list(self._expressions.compute(expression, {}, len(rows)))
+        if self._shape.unsure.isdisjoint(names):
+            return _past_none(self._loop(expression))
+        fields = {name: _reader(self._shape.fields[name]) for name in names}
+
+        def inspected(rows: list[Any]) -> list[Any]:
+            block: Block = {name: read(rows) for name, read in fields.items()}
+            return list(self._expressions.compute(expression, block, len(rows)))
+
+        return _past_none(inspected)
+
+    def _loop(self, expression: syntax.Expression) -> Compute:
+        """Compile a single loop for all batches, which is possible because the column types are known."""
+        shape = self._shape
+        known = [
+            (source, ScopeColumn(called, f"r.{shape.fields[name]}", shape.columns[name]))
+            for name, (source, called) in self._expressions.named.items()
+            if name in shape.fields
+        ]
+        compiler = Compiler(Scope(self._text, known, self._parameters))
+        loop = compiler.loop(["r"], compiler.compile(expression).source)
+
+        def compute(rows: list[Any]) -> list[Any]:
+            try:
+                return loop(rows)
+            except (TypeError, OverflowError, RecursionError) as error:
+                raise self._error(expression, error) from error
+
+        return compute
+
+    def _error(self, expression: syntax.Expression, error: Exception) -> SqlError:
+        message = f"cannot evaluate this expression: {error}"
+        return error_at(self._text, expression.at, expression.width, message)
+
+
+def _finite(column: list[Any]) -> list[Any]:
+    """Replace NaN and infinity with strings, because JSON would write them all as null."""
+    return [text_of(one) if type(one) is float and not isfinite(one) else one for one in column]
+
+
+def _fitted(column: list[Any], to: SqlType) -> list[Any]:
+    """Coerce undeclared values to the inferred type, so that 5.0 and '5' both become the integer key 5.
+
+    Values that cannot be converted are kept.
+    """
+    if to.name in (*_PLAIN, "DOUBLE") and {_PYTHON[to.name], type(None)}.issuperset(types_in(column)):
+        return column
+    same = [unified(one) for one in storable(column)]
+    if to.name not in _PYTHON:
+        return same
+    return [one if key is None else key for one, key in zip(same, identifying(same, to), strict=True)]
+
+
+def _reader(field: str) -> Compute:
+    read: Compute = eval(f"lambda rows: [r.{field} for r in rows]")
+    return read
+
+
+def _past_none(compute: Compute) -> Compute:
+    """Wrap `compute` to accept None rows. Most batches have none, so it checks only after a failure."""
+
+    def safely(rows: list[Any]) -> list[Any]:
+        try:
+            return compute(rows)
+        except AttributeError:
+            if None not in rows:
+                raise
+        results = iter(compute([row for row in rows if row is not None]))
+        return [None if row is None else next(results) for row in rows]
+
+    return safely
+
+
+def is_true(condition: StreamExpression) -> StreamExpression:
+    """Accept only SQL TRUE. An undeclared column may hold other values that are truthy in Python."""
+    compute = condition.compute
+
+    def only_true(rows: list[Any]) -> list[Any]:
+        mask = [one is True for one in compute(rows)]
+        provenance.keep(mask)
+        return mask
+
+    return StreamExpression(repr(condition), only_true)

@@ -1,0 +1,42 @@
+"""Expand `*` in the text of a query that is stored, so that its columns stay the same if a source gains more."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import Plan, QueryInput
+from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.catalogue.entries import quoted
+
+Expansions = dict[tuple[int, int], str]
+"""The replacement for each range of the text."""
+
+
+def expansions_of(plan: Plan, table: QueryInput) -> Expansions:
+    """Return the expansions of `*`, `source.*` and `struct->*` in the select list of one query."""
+    text, query, found = plan.text, plan.query, Expansions()
+    for one in query.select:
+        expression = one.expression
+        if isinstance(expression, syntax.Star) and one.at != query.at:  # The parser adds one around a UNION.
+            wanted = expression.source
+            names = [
+                f"{quoted(str(source))}.{quoted(name)}" if query.joins else quoted(name)
+                for source, name in map(plan.rows.named.__getitem__, table.shown)
+                if wanted is None or wanted.upper() == str(source).upper()
+            ]
+            found[one.at, text.index("*", one.at) + 1] = ", ".join(names)
+        elif isinstance(expression, syntax.Field) and expression.name == "*":
+            if any(isinstance(part, syntax.Parameter) for part in parts_of(expression)):
+                continue  # Copies would change the numbers of the placeholders.
+            fields = plan.rows.check(expression.operand).type.fields
+            names = [f"{text[one.at : expression.at]}->{quoted(name)}" for name, _ in fields]
+            found[one.at, text.index("*", expression.at) + 1] = ", ".join(names)
+    return found
+
+
+def expanded(text: str, expansions: Mapping[tuple[int, int], str]) -> str:
+    """Apply the expansions to the text that they were found in."""
+    for (start, end), replacement in sorted(expansions.items(), reverse=True):
+        text = text[:start] + replacement + text[end:]
+    return text

@@ -1,0 +1,38 @@
+"""The WINDOW clause of a persistent or push query."""
+
+from __future__ import annotations
+
+from streamlog.sql import syntax
+from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.common.flows import GRACE_MS
+from streamlog.streams.rows.windows import Windows, hopping, tumbling
+from streamlog.streams.steps.sessions import session
+
+
+def windows_of(text: str, window: syntax.Window, is_read: bool = True) -> Windows:
+    """Convert a WINDOW clause to a `streams` window definition.
+
+    Unless pull queries read the store, as `is_read` tells, closed windows are kept only if RETENTION says so.
+
+    Raises:
+        SqlError: RETENTION is less than SIZE plus GRACE PERIOD, or ADVANCE BY is out of range.
+    """
+    grace_ms, retention_ms = window.grace_ms, window.retention_ms
+    if retention_ms is not None:
+        spare_ms = retention_ms - window.size_ms
+        if spare_ms < (grace_ms or 0):
+            message = "RETENTION must be at least SIZE plus GRACE PERIOD"
+            raise error_at(text, window.at, window.width, message)
+        grace_ms = min(GRACE_MS, spare_ms) if grace_ms is None else grace_ms
+    if grace_ms is None:
+        grace_ms = GRACE_MS
+    keep = {} if is_read else {"keep": "0ms"}
+    if window.kind == "SESSION":
+        return session(gap_ms=window.size_ms, grace_ms=grace_ms, **keep)
+    if retention_ms is not None:
+        keep = {"keep": f"{retention_ms}ms"}
+    if window.kind == "HOPPING":
+        if window.advance_ms is None or not 0 < window.advance_ms <= window.size_ms:
+            raise error_at(text, window.at, window.width, "ADVANCE BY must be positive and at most SIZE")
+        return hopping(size_ms=window.size_ms, advance_ms=window.advance_ms, grace_ms=grace_ms, **keep)
+    return tumbling(size_ms=window.size_ms, grace_ms=grace_ms, **keep)

@@ -1,0 +1,1 @@
+"""The planner for nested queries: syntax becomes a tree of relations, and each relation becomes steps."""

@@ -1,0 +1,223 @@
+"""GROUP BY as a step of a nested continuous query, whose results are rows for later steps.
+
+Unlike in `simple/group_by.py`, NULL is always a group, and a group without rows is deleted. Windows are kept only until
+they close. With EMIT FINAL, their results are a stream. All other results are a table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from operator import ne
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.topic_source import Block
+from streamlog.sql.formats.event_time import milliseconds
+from streamlog.sql.functions.types import TEMPORAL, SqlType
+from streamlog.sql.persistent.catalogue.keys import IN_KEYS, NULL_KEY
+from streamlog.sql.persistent.common.exact_aggregates import read_back
+from streamlog.sql.persistent.common.flows import GroupSpec, RowFlow, StepContext, shape_of
+from streamlog.sql.persistent.common.group_states import GroupStates, is_decimal_average, retraction_error
+from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
+from streamlog.sql.persistent.common.windows import windows_of
+from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.formats import written_keys
+from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.rows.windows import TimeWindows, Windows
+from streamlog.streams.steps.aggregation import add_aggregation
+from streamlog.streams.steps.suppress import final
+from streamlog.streams.tasks.store import WINDOW_MARK
+
+if TYPE_CHECKING:
+    from streamlog.streams.tasks.task import Task
+
+_NEVER_MS: Final = 1 << 60
+"""The window of a group whose time is NULL, and which therefore never expires."""
+
+
+def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
+    """Add an aggregation, and return its rows.
+
+    Raises:
+        SqlError: An aggregate cannot retract the rows of a table, or the window is invalid.
+    """
+    for fold in spec.folds if flow.is_table else ():
+        if message := retraction_error(fold):
+            raise step.error(fold.arguments[0], message)
+    rows, expressions, program = step.rows(flow.shape), step.expressions(flow.shape), flow.of.program
+
+    def is_unsure(some: Sequence[syntax.Expression]) -> bool:
+        return not flow.shape.unsure.isdisjoint(expressions.used(some))
+
+    types = [expressions.check(one).type for one in spec.keys]
+    stored = {
+        number: rows.key([one])
+        for number, one in enumerate(spec.keys)
+        if types[number].name not in IN_KEYS or is_unsure([one])
+    }
+    folds = [(fold, [expressions.check(one).type for one in fold.arguments]) for fold in spec.folds]
+    states = GroupStates(
+        rows, types, folds, spec.window, stored=stored, is_table=flow.is_table, is_standard=True
+    )
+    windows, start = _windows(step, flow, spec, rows)
+    spread = _spread(flow, spec)
+    table = add_aggregation(
+        flow.of,
+        step.name,
+        states.aggregates,
+        ColumnFunction(_key(rows, spec.keys, types, are_plain=not stored), "group_by"),
+        program.key_format(None),
+        windows,
+        start=start,
+        counter=states.counter if flow.is_table and spec.keys else None,
+        is_net=True,
+        is_local=spread is not None,
+    )
+    is_final = step.is_final and spec.window is not None
+    node = final(program, table.node, windows, at_end=True) if is_final and windows else table.node
+    unsure = [f"group {number}" for number, one in enumerate(spec.keys) if is_unsure([one])]
+    unsure += [
+        f"aggregate {number}"
+        for number, fold in enumerate(spec.folds)
+        if is_decimal_average(fold) or (is_unsure(fold.arguments) and not fold.about.name.startswith("COUNT"))
+    ]
+    shape = shape_of(spec.columns, unsure)
+    results = _Results(states, shape, len(spec.keys) == 1, has_hidden_windows=start is not None)
+    node = program.add(
+        Node("rows", [node], results.open, asks=[VALUES], passes=[OLDS, EACH], is_table=not is_final)
+    )
+    wrap = program.stream if is_final else program.table
+    names = tuple(f"group {number}" for number in range(len(spec.keys)))
+    return RowFlow(
+        wrap(node, table.key_format, program.format(shape.type, "value")),
+        shape,
+        not is_final,
+        key_columns=names if spec.window is None and set(names) <= spec.columns.keys() else (),
+        spread=tuple(frozenset({name}) for name in names) if spread is None else spread,
+    )
+
+
+def _key(
+    rows: RowExpressions, keys: Sequence[syntax.Expression], types: Sequence[SqlType], are_plain: bool
+) -> StreamExpression:
+    """Return an expression for the key of each row's group, which is never None.
+
+    `are_plain` tells whether all parts are scalars of their declared types.
+    """
+    if not keys:
+        return StreamExpression("'all'", lambda some: ["all"] * len(some))
+    # In a list, dates and times are encoded like their strings, so converting them can wait until then.
+    parts = [
+        rows.compute(one)
+        if are_plain and len(keys) > 1 and type.name in TEMPORAL
+        else rows.key([one]).compute
+        for one, type in zip(keys, types, strict=True)
+    ]
+
+    def compute(some: list[Any]) -> list[Any]:
+        column = (
+            parts[0](some) if len(parts) == 1 else list(zip(*(part(some) for part in parts), strict=True))
+        )
+        if not are_plain:
+            column = written_keys(column)
+        return [NULL_KEY if one is None else one for one in column] if has_none(column) else column
+
+    return StreamExpression(repr(rows.key(keys)), compute)
+
+
+def _spread(flow: RowFlow, spec: GroupSpec) -> tuple[frozenset[str], ...] | None:
+    """Return the input's partitioning in terms of the result columns, or None if the rows must be moved."""
+    names = {
+        one.name: f"group {number}" for number, one in enumerate(spec.keys) if isinstance(one, syntax.Name)
+    }
+    if flow.spread is None or not flow.is_spread_by(names):
+        return None
+    return tuple(frozenset(names[name] for name in part if name in names) for part in flow.spread)
+
+
+def _windows(
+    step: StepContext, flow: RowFlow, spec: GroupSpec, rows: RowExpressions
+) -> tuple[Windows | None, ColumnFunction | None]:
+    """Return the windows of the store. For a table, also return the expression for their starts.
+
+    A table's groups are put in windows only so that they expire. Such a window starts at the earliest timestamp
+    that a row of the group can have, because the changelog is trimmed by timestamp.
+    """
+    if spec.window is not None:
+        return windows_of(step.text, spec.window, is_read=False), None
+    until = spec.until
+    if not flow.is_table or until is None or not isinstance(until.expression, syntax.Name):
+        return None, None
+    if until.expression.name not in flow.times:
+        return None, None
+    _, ahead_ms = flow.times[until.expression.name]
+    time = rows.of(until.expression)
+
+    def starts(some: list[Any]) -> list[int]:
+        times = time.compute(some)
+        distinct = list(set(times))
+        pairs = zip(distinct, milliseconds(distinct), strict=True)
+        start_of = {one: _NEVER_MS if time_ms is None else time_ms - ahead_ms for one, time_ms in pairs}
+        return list(map(start_of.__getitem__, times))
+
+    windows = TimeWindows(1, 1, max(0, ahead_ms + until.offset_ms + until.grace_ms), 0)
+    return windows, ColumnFunction(StreamExpression(repr(time), starts), "window")
+
+
+class _Results:
+    """The step that converts the keys and states of groups to rows."""
+
+    def __init__(
+        self, states: GroupStates, shape: RowSchema, has_null_key: bool, has_hidden_windows: bool
+    ) -> None:
+        self._states, self._shape = states, shape
+        self._has_null_key, self._has_hidden_windows = has_null_key, has_hidden_windows
+
+    def open(self, task: Task) -> Operate:
+        return self
+
+    def __call__(self, rows: RowBatch) -> RowBatch:
+        if rows.olds is not None and not all(is_changed := list(map(ne, rows.olds, rows.shown))):
+            rows = RowBatch(rows.keys, rows.shown, None, rows.timestamps, rows.order, rows.olds).where(
+                is_changed
+            )
+            if not len(rows):
+                return rows
+        keys = rows.keys
+        if self._has_hidden_windows:
+            keys = [(key or b"").rpartition(WINDOW_MARK)[0] for key in keys]
+        make = self._maker(self._key_columns(keys))
+        return RowBatch(
+            keys, make(rows.shown), None, rows.timestamps, rows.order, rows.olds and make(rows.olds)
+        )
+
+    def _key_columns(self, keys: list[Any]) -> Block:
+        names = list(self._shape.columns)
+        if not self._has_null_key or NULL_KEY not in b"".join(keys):
+            return self._states.key_columns(keys, names)
+        is_null = [key.startswith(NULL_KEY) for key in keys]
+        found = self._states.key_columns([key.removeprefix(NULL_KEY) for key in keys], names)
+        if "group 0" in found:
+            found["group 0"] = [
+                None if null else one for null, one in zip(is_null, found["group 0"], strict=True)
+            ]
+        return found
+
+    def _maker(self, from_keys: Block) -> Callable[[list[Any]], list[Any]]:
+        """Return a function that creates the rows for some states of the same groups."""
+        shape = self._shape
+
+        def make(states: list[Any]) -> list[Any]:
+            found = self._states.state_columns(states, shape.columns)
+            for name in found:
+                if name.startswith("group") and name not in shape.unsure:
+                    found[name] = read_back(found[name], shape.columns[name])
+            found |= from_keys
+            columns = [found[name] for name in shape.columns]
+            made = list(map(shape.type, *columns)) if columns else [shape.type() for _ in states]
+            if has_none(states):
+                return [None if state is None else row for state, row in zip(states, made, strict=True)]
+            return made
+
+        return make

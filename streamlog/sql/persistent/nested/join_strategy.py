@@ -1,0 +1,164 @@
+"""Choose how a join of a nested query runs, and describe the event time of its result.
+
+a stream and a table that it names, on the table's key    a lookup of the table's row at that time
+two streams, with conditions that limit the time apart    an interval join
+anything else                                             a regular join, which keeps both sides
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from msgspec.structs import replace
+
+from streamlog.errors import SqlError
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import ExpressionEvaluator
+from streamlog.sql.functions.types import ANY
+from streamlog.sql.parsing.tree_transforms import conjunction
+from streamlog.sql.persistent.common.flows import JoinSpec, RowFlow, StepContext
+from streamlog.sql.persistent.nested.joins import join
+from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
+from streamlog.sql.persistent.nested.stateless_steps import compact
+from streamlog.sql.persistent.nested.time_ranges import JoinTimes
+
+_MIRRORED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
+_Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
+"""A condition, and its operands from the left and from the right side."""
+
+
+def joined(
+    step: StepContext, relation: Join, left: RowFlow, right: RowFlow, names: Collection[str]
+) -> tuple[RowFlow, bool]:
+    """Join two flows. Return the named columns, and whether the join keeps some rows indefinitely.
+
+    Raises:
+        SqlError: The join cannot run continuously.
+    """
+    clause, kind, tables = relation.clause, relation.clause.kind, relation.tables
+    if clause.source.as_of is not None and left.is_table:
+        message = "FOR SYSTEM_TIME AS OF requires a stream before JOIN, but the rows there can change"
+        raise step.error(clause.source.as_of, message)
+    if tables[0] is not None and not right.is_table:
+        left, right, kind, tables = right, left, _MIRRORED[kind], tables[::-1]
+    table = None if left.is_table else tables[1]
+    used = {*names, *names_in(*relation.conditions)}
+    left = compact(step, left, used.intersection(left.shape.columns))
+    if table is None:  # A projection of a table would need a store of its own.
+        right = compact(step, right, used.intersection(right.shape.columns))
+    scope = step.expressions(left.shape, right.shape)
+    equalities, mismatched = _equalities(step, relation.conditions, left, right, scope)
+    if mismatched and len(equalities) < (1 if table is None else len(right.key_columns)):
+        raise mismatched[0]
+    if table is not None:
+        equalities = _key_of(step, clause, kind, table, right, equalities)
+    rest = [one for one in relation.conditions if not any(one is equality[0] for equality in equalities)]
+    times = JoinTimes(relation.conditions, (left, right), scope)
+    grace_ms = max(left.grace_ms, right.grace_ms) if clause.grace_ms is None else clause.grace_ms
+    spec = JoinSpec(
+        node=clause,
+        kind=kind,
+        left_keys=tuple(one for _, one, _ in equalities),
+        right_keys=tuple(one for _, _, one in equalities),
+        condition=conjunction(rest),
+        columns=[name for name in relation.columns if name in names],
+        is_lookup=table is not None,
+        span_ms=times.span_ms,
+        grace_ms=grace_ms,
+        left_until=times.until(0, grace_ms),
+        right_until=times.until(1, grace_ms),
+    )
+    is_limited = spec.is_lookup or spec.span_ms or (spec.left_until and spec.right_until)
+    is_unbounded = not is_limited and not (left.is_table and right.is_table)
+    return _with_times(join(step, left, right, spec), left, right, spec), is_unbounded
+
+
+def _equalities(
+    step: StepContext,
+    conditions: Sequence[syntax.Expression],
+    left: RowFlow,
+    right: RowFlow,
+    scope: ExpressionEvaluator,
+) -> tuple[list[_Equality], list[SqlError]]:
+    """Return the conditions that can be join keys, and an error for each that cannot because of its types."""
+    found: list[_Equality] = []
+    mismatched = []
+    for one in conditions:
+        if not isinstance(one, syntax.Binary) or one.operator != "=":
+            continue
+        for first, second in ((one.left, one.right), (one.right, one.left)):
+            own, other = names_in(first), names_in(second)
+            if own and other and own <= left.shape.columns.keys() and other <= right.shape.columns.keys():
+                types = scope.check(first).type, scope.check(second).type
+                kinds = {"BIGINT" if type.name == "INTEGER" else type.name for type in types}
+                is_text = "STRING" in kinds and any(type.is_from_text for type in types)
+                if types[0].scale == types[1].scale if len(kinds) == 1 else ANY in kinds or is_text:
+                    found.append((one, first, second))
+                else:  # The keys 7.5 and 7.50 differ, and so do 7 and 7.0.
+                    mismatched.append(
+                        step.error(one, f"cannot join {types[0]} with {types[1]}; CAST one of them")
+                    )
+    return found, mismatched
+
+
+def _key_of(
+    step: StepContext,
+    clause: syntax.Join,
+    kind: str,
+    table: Scan,
+    right: RowFlow,
+    equalities: Sequence[_Equality],
+) -> list[_Equality]:
+    """Return the equality for each column of the key of a table that a stream looks rows up in."""
+    by_column = {one[2].name: one for one in equalities if isinstance(one[2], syntax.Name)}
+    hint = (
+        f". To update the result whenever the table changes, join (SELECT * FROM {table.side.name}) instead"
+    )
+    if not right.key_columns or not by_column.keys() >= set(right.key_columns):
+        key = (
+            f": {' and '.join(right.key_columns)}"
+            if right.key_columns
+            else ", which is not one of its columns"
+        )
+        raise step.error(clause, f"a table must be joined on exactly its primary key{key}{hint}")
+    if kind in ("RIGHT", "FULL"):
+        message = (
+            "a stream-table join cannot keep unmatched table rows, because a later record may match them; "
+            f"use FROM stream LEFT JOIN table{hint}"
+        )
+        raise step.error(clause, message)
+    return [by_column[name] for name in right.key_columns]
+
+
+def _with_times(result: RowFlow, left: RowFlow, right: RowFlow, spec: JoinSpec) -> RowFlow:
+    """Describe the event time of a join's result. A pair has the later timestamp of its records."""
+    if spec.is_lookup:
+        return replace(
+            result,
+            times=left.times,
+            grace_ms=left.grace_ms,
+            bounds=left.bounds,
+            has_missing_times=left.has_missing_times,
+        )
+    times: dict[str, tuple[int, int]] = {}
+    if spec.span_ms is not None:
+        for flow, later_ms in zip((right, left), spec.span_ms, strict=True):
+            times |= {name: (low - later_ms, high) for name, (low, high) in flow.times.items()}
+    for first, second in zip(spec.left_keys, spec.right_keys, strict=True):
+        if isinstance(first, syntax.Name) and isinstance(second, syntax.Name):
+            ranges = [
+                one for one in (left.times.get(first.name), right.times.get(second.name)) if one is not None
+            ]
+            if len(ranges) == 2:
+                hull = min(low for low, _ in ranges), max(high for _, high in ranges)
+                times |= {first.name: hull, second.name: hull}
+    present = {"INNER": (left, right), "LEFT": (left,), "RIGHT": (right,), "FULL": ()}[spec.kind]
+    bounds = frozenset(name for flow in present for name in flow.bounds if name in times)
+    return replace(
+        result,
+        times={name: times[name] for name in bounds} if result.is_table else times,
+        grace_ms=spec.grace_ms,
+        bounds=bounds,
+        has_missing_times=spec.kind != "INNER" or left.has_missing_times or right.has_missing_times,
+    )

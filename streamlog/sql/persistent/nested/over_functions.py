@@ -1,0 +1,212 @@
+"""The window functions of continuous queries, which resume from a summary of a partition's earlier rows.
+
+The frames and the ranking functions are those of pull queries; see `columns.window_functions`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import accumulate
+from math import ceil
+from typing import Any, Final
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.sql import syntax
+from streamlog.sql.columns.window_functions import FUNCTIONS, WindowPartition, frames_of
+from streamlog.sql.formats.column_decoders import conformed
+from streamlog.sql.functions.accumulators import WithNulls
+from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
+from streamlog.sql.persistent.common.flows import StepContext
+from streamlog.sql.persistent.common.row_expressions import RowSchema
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.expressions import col
+from streamlog.streams.steps.aggregates import Aggregate
+
+WIDE_FRAME_ROWS: Final = 100
+"""From this size on, overlapping frames of a stream share their partial aggregates."""
+_CONSTANT_SIZE: Final = ("COUNT", "SUM", "AVG", "MIN", "MAX")
+"""Aggregates whose partials do not grow with the number of rows."""
+
+
+class OverFunction:
+    """A ranking function, LAG or LEAD, and the base class of the other window functions.
+
+    Attributes:
+        reach: How many earlier and how many later rows a result depends on. None means any number.
+        is_causal: Whether results depend only on earlier rows and on peers, which have the same sort key.
+        uses_peers: Whether results depend on which rows are peers.
+        span_ms: If results depend only on a range of ORDER BY values, how far back that reaches.
+    """
+
+    def __init__(self, step: StepContext, shape: RowSchema, call: syntax.Over) -> None:
+        self._call = call
+        given = [one for one in call.arguments if not isinstance(one, syntax.Star)]
+        self._computes = [step.rows(shape).compute(one) for one in given]
+        self.reach: tuple[int | None, int | None] = None, None
+        self.is_causal = call.name in ("ROW_NUMBER", "RANK", "DENSE_RANK")
+        self.uses_peers = call.name in ("RANK", "DENSE_RANK", "PERCENT_RANK")
+        self.span_ms: int | None = None
+        if call.name == "ROW_NUMBER":
+            self.reach = None, 0
+        elif call.name == "NTILE":
+            _integer(step, shape, call, 0, least=1)
+        elif call.name in ("LAG", "LEAD"):
+            offset = 1 if len(given) < 2 else _integer(step, shape, call, 1)
+            back = offset if call.name == "LAG" else -offset
+            self.reach, self.is_causal = (max(0, back), max(0, -back)), back >= 0
+
+    def arguments(self, rows: list[Any]) -> list[list[Any]]:
+        """Compute the columns that `WindowPartition.arguments` must have."""
+        return [compute(rows) for compute in self._computes]
+
+    def results(
+        self, part: WindowPartition, first: int, last: int, summary: Any, is_stream: bool
+    ) -> tuple[list[Any], int]:
+        """Return the results for a range of rows, and the index of the first row that later rows can need."""
+        results = FUNCTIONS[self._call.name][0](part)[first:last]
+        if summary:
+            results = [summary + result for result in results]
+        return results, len(part) - (self.reach[0] or 0)
+
+    def summary(self, part: WindowPartition, count: int, summary: Any) -> Any:
+        """Add the first `count` rows of a part to the summary of those before it."""
+        if self._call.name == "DENSE_RANK":  # peers that remain in the part are counted there
+            return (summary or 0) + len(set(part.peers[:count]).difference(part.peers[count : count + 1]))
+        return (summary or 0) + count if self._call.name in ("ROW_NUMBER", "RANK") else None
+
+
+def _integer(
+    step: StepContext, shape: RowSchema, call: syntax.Over, index: int, least: int | None = None
+) -> int:
+    """Return an argument that must be a constant integer, or raise SqlError."""
+    argument = call.arguments[index]
+    is_constant = not step.expressions(shape).used([argument])
+    value = step.rows(shape).compute(argument)([None])[0] if is_constant else None
+    if type(value) is not int or (least is not None and value < least):
+        kind = "an integer" if least is None else "a positive integer"
+        raise step.error(argument, f"this argument of {call.name} must be {kind}, such as 2")
+    return value
+
+
+class _End(Aggregate):
+    """FIRST_VALUE or LAST_VALUE. The state is a list of one value, which can be NULL."""
+
+    def __init__(self, index: int) -> None:
+        super().__init__()
+        self._index = index
+
+    def gather(self, values: list[Any]) -> Any:
+        return [values[self._index]]
+
+    def join(self, state: Any, partial: Any) -> Any:
+        return partial if state is None or self._index else state
+
+    def result(self, state: Any) -> Any:
+        return state[0]
+
+
+class FrameFunction(OverFunction):
+    """An aggregate, FIRST_VALUE or LAST_VALUE over a frame. Its summary is the aggregate's state."""
+
+    def __init__(self, step: StepContext, shape: RowSchema, call: syntax.Over) -> None:
+        super().__init__(step, shape, call)
+        low, high = call.rows or call.span or (None, 0)
+        self._is_cumulative = low is None
+        self.is_causal, self.uses_peers = high is not None and high <= 0, call.rows is None
+        if call.rows is not None:
+            self.reach = (
+                None if low is None else max(0, -int(low)),
+                None if high is None else max(0, int(high)),
+            )
+        elif low is not None:
+            self.span_ms = max(0, ceil(-low))
+        self._about = COUNT_ROWS
+        self._of_nothing: Any = None
+        if call.name in ("FIRST_VALUE", "LAST_VALUE"):
+            self._aggregate: Aggregate = _End(0 if call.name == "FIRST_VALUE" else -1)
+        else:
+            self._aggregate = self._planned(step, shape)
+        self._keeps_nulls = isinstance(self._aggregate, (_End, WithNulls))
+
+    def _planned(self, step: StepContext, shape: RowSchema) -> Aggregate:
+        call, scope = self._call, step.expressions(shape)
+        about = AGGREGATES[call.name] if self._computes else COUNT_ROWS
+        constants = []
+        for one in call.arguments[about.columns :] if self._computes else ():
+            constants.append(scope.constant(one))
+            if not about.constant(constants[-1]):
+                raise step.error(one, f"this argument of {call.name} must be {about.example}")
+        del self._computes[about.columns :]
+        self._types = [scope.check(one).sure_type for one in call.arguments[: about.columns]]
+        self._about = about = about.for_call(self._types, constants)
+        self._of_nothing = about.of_nothing
+        return about.make(col if self._computes else None, *constants)
+
+    def arguments(self, rows: list[Any]) -> list[list[Any]]:
+        columns = super().arguments(rows)
+        if self._about.takes_numbers:
+            columns = [numbers_only(one, type) for one, type in zip(columns, self._types, strict=True)]
+        elif self._about.compares:  # Undeclared columns may hold values of other types.
+            columns[0] = list(conformed(columns[0], self._types[0]))
+        if len(columns) > 1:
+            return [[None if None in row else row for row in zip(*columns, strict=True)]]
+        return columns or [[1] * len(rows)]
+
+    def results(
+        self, part: WindowPartition, first: int, last: int, summary: Any, is_stream: bool
+    ) -> tuple[list[Any], int]:
+        values, frames = part.arguments[0], frames_of(self._call, part)[first:last]
+        start, end = frames[-1]
+        if self._is_cumulative:
+            states, covered = [], 0
+            for _, stop in frames:
+                if stop > covered:
+                    summary, covered = self._added(summary, values[covered:stop]), stop
+                states.append(summary)
+        elif (
+            is_stream
+            and min(end - start, len(frames)) > WIDE_FRAME_ROWS
+            and self._call.name in _CONSTANT_SIZE
+        ):
+            # Not for a table, where rounding would make a recomputed result differ from the one that was emitted.
+            states = self._sliding(values, frames)
+        else:
+            check_cancelled()
+            states = [self._added(None, values[low:high]) for low, high in frames]
+        result = self._aggregate.result
+        results = [self._of_nothing if state is None else result(state) for state in states]
+        return results, end if self._is_cumulative else start
+
+    def summary(self, part: WindowPartition, count: int, summary: Any) -> Any:
+        return self._added(summary, part.arguments[0][:count]) if self._is_cumulative else None
+
+    def _added(self, state: Any, values: list[Any]) -> Any:
+        if not self._keeps_nulls and has_none(values):
+            values = [value for value in values if value is not None]
+        return self._aggregate.join(state, self._aggregate.gather(values)) if values else state
+
+    def _sliding(self, values: list[Any], frames: Sequence[tuple[int, int]]) -> list[Any]:
+        """Return the state of each frame, from one state for its rows before a pivot and one for the rest."""
+        singles = [self._added(None, [value]) for value in values]
+        states: list[Any] = []
+        tails: list[Any] = [None]  # `tails[n]` covers the last n rows before the pivot
+        pivot = covered = 0
+        rest = None
+        for start, end in frames:
+            if start > pivot:
+                pivot, covered, rest = end, end, None
+                earlier = reversed(singles[start:end])
+                tails = [None, *accumulate(earlier, lambda tail, one: self._merged(one, tail))]
+            for one in singles[covered:end]:
+                rest = self._merged(rest, one)
+            covered = end
+            states.append(self._merged(tails[pivot - start], rest))
+        return states
+
+    def _merged(self, state: Any, later: Any) -> Any:
+        return later if state is None else state if later is None else self._aggregate.merge(state, later)
+
+
+def function_of(step: StepContext, shape: RowSchema, call: syntax.Over) -> OverFunction:
+    """Plan a window function, or raise SqlError if its arguments are invalid."""
+    return (OverFunction if call.name in FUNCTIONS else FrameFunction)(step, shape, call)

@@ -1,0 +1,296 @@
+"""The relational operators that a nested continuous query is planned with.
+
+    syntax --nesting--> relations --pushdown--> relations --building--> flows
+
+Expressions refer to columns by names that are unique within their relation, such as `bid.price`. A relation
+that occurs several times has the same `signature` each time, and is computed once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator
+from streamlog.sql.columns.window_tables import BOUNDS
+from streamlog.sql.functions.registry import SYNONYMS
+from streamlog.sql.functions.types import BIGINT, TIMESTAMP, SqlType
+from streamlog.sql.parsing.tree_transforms import changed, columns_in, parts_of, shape
+from streamlog.sql.persistent.common.inputs import QuerySource
+
+Columns = Mapping[str, SqlType]
+WINDOW: Final = "a window."
+"""The prefix of the columns that `Windows` adds."""
+WINDOW_TYPES: Final = {
+    **{WINDOW + name: TIMESTAMP for name in BOUNDS},
+    **{WINDOW + name: BIGINT for name in WINDOW_COLUMNS},
+}
+RANKS: Final = ("ROW_NUMBER", "RANK", "DENSE_RANK")
+_VOLATILE: Final = ("NOW", "PROCTIME", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE", "RANDOM", "UUID")
+"""The functions whose result changes from call to call if they have no arguments."""
+
+
+class Relation(msgspec.Struct, eq=False):
+    """The base class of the operators."""
+
+    node: syntax.Node
+    """The position for error messages."""
+    inputs: tuple[Relation, ...]
+    columns: Columns
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        """All expressions that are evaluated on the input rows."""
+        return ()
+
+    @property
+    def details(self) -> Any:
+        """Whatever else decides the rows of the result."""
+        return ()
+
+
+class Scan(Relation, eq=False):
+    """The records of a stream or the rows of a table. Each column is named `source.column`."""
+
+    side: QuerySource
+
+    def column(self, name: str) -> str:
+        return f"{self.side.name}.{name}"
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """The columns of a table's primary key, if they make up its whole record key."""
+        side = self.side
+        names = [side.key] if side.key else side.in_keys if side.keys.window_ms is None else ()
+        return tuple(map(self.column, names))
+
+    @property
+    def times(self) -> list[str]:
+        """The columns that equal the timestamps of a stream's records."""
+        source, event_time = self.side.source, self.side.event_time
+        names = [] if "rowtime" in source.regular_columns else ["rowtime"]
+        if event_time is not None and event_time.pattern is None:
+            matches = [name for name in source.columns if name.lower() == event_time.column.lower()]
+            names += [event_time.column] if event_time.column in matches else matches[:1]
+        return [] if self.side.is_table else [self.column(name) for name in names if name in source.columns]
+
+    @property
+    def details(self) -> Any:
+        return self.side.name
+
+
+class Filter(Relation, eq=False):
+    """The rows that satisfy all conditions."""
+
+    conditions: tuple[syntax.Expression, ...]
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        return self.conditions
+
+
+class Project(Relation, eq=False):
+    """Rows of computed columns."""
+
+    values: Mapping[str, syntax.Expression]
+    exploded: Mapping[str, bool] = {}
+    """The columns whose value is an array to make rows of, and whether each is a CUBE_EXPLODE."""
+
+    @property
+    def copies(self) -> dict[str, str]:
+        """Map the columns that are unchanged input columns to those."""
+        return {
+            name: value.name
+            for name, value in self.values.items()
+            if isinstance(value, syntax.Name)
+            and name not in self.exploded
+            and self.inputs[0].columns[value.name] == self.columns[name]
+        }
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        return list(self.values.values())
+
+    @property
+    def details(self) -> Any:
+        return tuple(self.columns.items()), tuple(self.exploded.items())
+
+
+class Windows(Relation, eq=False):
+    """Each row once for each of its windows, with the columns in `WINDOW_TYPES`."""
+
+    window: syntax.Window
+    time: syntax.Expression
+    partition_by: tuple[syntax.Expression, ...]
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        return self.time, *self.partition_by
+
+    @property
+    def details(self) -> Any:
+        return shape(msgspec.structs.replace(self.window, time=None, partition_by=()))
+
+
+class Join(Relation, eq=False):
+    """The pairs of rows of two inputs that satisfy all conditions."""
+
+    clause: syntax.Join
+    conditions: tuple[syntax.Expression, ...]
+    tables: tuple[Scan | None, Scan | None] = (None, None)
+    """For each input, the table that it names directly. A stream looks rows up in such a table."""
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        return self.conditions
+
+    @property
+    def details(self) -> Any:
+        return self.clause.kind, self.clause.grace_ms, tuple(table is None for table in self.tables)
+
+
+class Group(Relation, eq=False):
+    """One row for each distinct combination of keys, with aggregates."""
+
+    keys: Mapping[str, syntax.Expression]
+    folds: Mapping[str, AggregateCall]
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        return [*self.keys.values(), *(one for fold in self.folds.values() for one in fold.arguments)]
+
+    @property
+    def details(self) -> Any:
+        folds = [(fold.about.name, len(fold.arguments), repr(fold.constants)) for fold in self.folds.values()]
+        return tuple(self.columns), tuple(folds)
+
+
+class Over(Relation, eq=False):
+    """The input rows with the results of window functions that have the same partitions and order."""
+
+    calls: Mapping[str, syntax.Over]
+    limit: int | None = None
+    """For a single ranking function, the highest rank that is kept."""
+
+    @property
+    def partition_by(self) -> tuple[syntax.Expression, ...]:
+        return next(iter(self.calls.values())).partition_by
+
+    @property
+    def is_by_arrival(self) -> bool:
+        """Whether the rows are ordered only by processing time."""
+        order_by = next(iter(self.calls.values())).order_by
+        return len(order_by) == 1 and is_processing_time(self.inputs[0], order_by[0].expression)
+
+    @property
+    def expressions(self) -> Sequence[syntax.Expression]:
+        return list(self.calls.values())
+
+    @property
+    def details(self) -> Any:
+        return tuple(self.calls), self.limit
+
+
+class Distinct(Relation, eq=False):
+    """The input rows without duplicates."""
+
+
+class Union(Relation, eq=False):
+    """The rows of all inputs, which have the same columns."""
+
+
+def signature(relation: Relation, known: dict[int, Any]) -> Any:
+    """Return a value that is equal for relations that have the same rows and column names.
+
+    Args:
+        relation: The relation.
+        known: Receives the signatures of the relation and of all that it is computed from, by `id()`.
+    """
+
+    def exactly(node: syntax.Node) -> syntax.Node | None:  # `shape` would ignore the case of names.
+        return syntax.Literal(("column", node.name)) if isinstance(node, syntax.Name) else None
+
+    expressions = shape(changed(tuple(relation.expressions), exactly))
+    inputs = [signature(one, known) for one in relation.inputs]
+    known[id(relation)] = type(relation).__name__, relation.details, expressions, *inputs
+    return known[id(relation)]
+
+
+def relations_in(relation: Relation) -> Iterator[Relation]:
+    """Yield a relation and all that it is computed from."""
+    yield relation
+    for one in relation.inputs:
+        yield from relations_in(one)
+
+
+def names_in(*expressions: syntax.Expression) -> set[str]:
+    """Return the columns that some expressions refer to."""
+    return {name.name for name in columns_in(expressions)}
+
+
+def substituted(tree: Any, values: Mapping[str, syntax.Expression]) -> Any:
+    """Replace the column references in an expression, or a tuple of them, and keep their positions."""
+
+    def value(node: syntax.Node) -> syntax.Node | None:
+        if not isinstance(node, syntax.Name):
+            return None
+        return msgspec.structs.replace(values[node.name], at=node.at, width=node.width)
+
+    return changed(tree, value)
+
+
+def volatile_call(*expressions: syntax.Expression) -> syntax.Call | None:
+    """Return the first call whose result can differ when the expressions are evaluated again."""
+    calls = (part for one in expressions for part in parts_of(one) if isinstance(part, syntax.Call))
+    return next(
+        (one for one in calls if not one.arguments and SYNONYMS.get(one.name, one.name) in _VOLATILE), None
+    )
+
+
+def is_clock(expression: syntax.Expression) -> bool:
+    """Return whether an expression is a call of NOW or one of its synonyms."""
+    return isinstance(expression, syntax.Call) and SYNONYMS.get(expression.name, expression.name) in (
+        "NOW",
+        "PROCTIME",
+    )
+
+
+def is_processing_time(relation: Relation, time: syntax.Expression) -> bool:
+    """Return whether an expression is the current time, with no stateful step since it was computed."""
+    if not isinstance(time, syntax.Name):
+        return is_clock(time)
+    if isinstance(relation, Project):
+        return is_processing_time(relation.inputs[0], relation.values[time.name])
+    return isinstance(relation, Filter) and is_processing_time(relation.inputs[0], time)
+
+
+def with_calls(relation: Relation, calls: Mapping[str, syntax.Over], types: Columns) -> Over:
+    """Add window functions. Expressions such as PROCTIME() become columns first, so each row has one value."""
+    fixed: dict[Any, tuple[str, syntax.Call]] = {}
+
+    def column(node: syntax.Node) -> syntax.Node | None:
+        if not isinstance(node, syntax.Call) or node.arguments or volatile_call(node) is None:
+            return None
+        name, _ = fixed.setdefault(shape(node), (f"{node.name}() of {next(iter(calls))}", node))
+        return syntax.Name(name, at=node.at, width=node.width)
+
+    calls = {name: changed(call, column) for name, call in calls.items()}
+    if fixed:
+        scope, values = ExpressionEvaluator("", {}, ()), dict(fixed.values())
+        columns = {**relation.columns, **{name: scope.check(one).type for name, one in values.items()}}
+        copies = {name: syntax.Name(name) for name in relation.columns}
+        relation = Project(relation.node, (relation,), columns, {**copies, **values})
+    return Over(next(iter(calls.values())), (relation,), {**relation.columns, **types}, calls)
+
+
+def filtered(relation: Relation, conditions: Sequence[syntax.Expression]) -> Relation:
+    return Filter(conditions[0], (relation,), relation.columns, tuple(conditions)) if conditions else relation
+
+
+def renamed(relation: Relation, names: Mapping[str, str]) -> Project:
+    """Return some columns under other names. `names` maps each new name to the old one."""
+    columns = {new: relation.columns[old] for new, old in names.items()}
+    return Project(relation.node, (relation,), columns, {new: syntax.Name(old) for new, old in names.items()})

@@ -1,0 +1,323 @@
+"""The steps of a nested query that need no state: filters, projections, windows as columns, and UNION ALL.
+
+Renaming and omitting columns only changes the description of the rows, whose type may then have unused fields.
+`compact` removes those before a step that stores or repartitions the rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Mapping, Sequence
+from copy import copy
+from itertools import chain
+from typing import TYPE_CHECKING, Any
+
+from msgspec.structs import replace
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.window_tables import bound_column, bound_offset_ms, window_starts
+from streamlog.sql.formats.column_decoders import conformed
+from streamlog.sql.formats.event_time import milliseconds
+from streamlog.sql.functions.types import SqlType
+from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.persistent.common.explode import ExplodedQuery, regrouped
+from streamlog.sql.persistent.common.flows import RowFlow, StepContext, shape_of, updating
+from streamlog.sql.persistent.common.row_expressions import Compute, RowSchema, StreamExpression, is_true
+from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, is_clock, names_in
+from streamlog.sql.persistent.nested.time_ranges import Range, is_bound, range_of
+from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.topology import CLOCK, EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.steps.evaluation import computed
+
+if TYPE_CHECKING:
+    from streamlog.streams.tasks.task import Task
+
+
+def where(step: StepContext, flow: RowFlow, condition: syntax.Expression) -> RowFlow:
+    """Keep the rows that satisfy a condition. A row of a table that stops satisfying it is deleted."""
+    return replace(flow, of=flow.of.filter(is_true(step.rows(flow.shape).of(condition))))
+
+
+def _with_names(flow: RowFlow, names: Mapping[str, str]) -> RowFlow:
+    """Describe the keys and times of a flow in new column names. `names` maps each new name to the old one."""
+
+    def new(old: Collection[str]) -> frozenset[str]:
+        return frozenset(name for name in names if names[name] in old)
+
+    keys = [min(new([name]), default="") for name in flow.key_columns]
+    spread = None if flow.spread is None else tuple(map(new, flow.spread))
+    return replace(
+        flow,
+        keys=new(flow.keys),
+        key_columns=tuple(keys) if all(keys) else (),
+        spread=spread if spread is not None and all(spread) else None,
+        times={name: flow.times[old] for name, old in names.items() if old in flow.times},
+        bounds=new(flow.bounds),
+    )
+
+
+def relabelled(flow: RowFlow, names: Mapping[str, str]) -> RowFlow:
+    """Rename columns, and omit those that `names` does not map a new name to, without touching the rows."""
+    old, shape = flow.shape, copy(flow.shape)
+    present = {name: own for name, own in names.items() if own in old.columns}
+    shape.columns = {name: old.columns[own] for name, own in present.items()}
+    shape.fields = {name: old.fields[own] for name, own in present.items()}
+    shape.unsure = frozenset(name for name, own in present.items() if own in old.unsure)
+    return replace(_with_names(flow, names), shape=shape)
+
+
+def compact(step: StepContext, flow: RowFlow, names: Collection[str]) -> RowFlow:
+    """Return a flow whose rows have a field for each of the named columns, and no others."""
+    by_field = {field: name for name, field in flow.shape.fields.items() if name in names}
+    fields = flow.shape.type.__struct_fields__
+    if len(by_field) == len(names) == len(fields):
+        kept = relabelled(flow, {by_field[field]: by_field[field] for field in fields})
+        return replace(flow, shape=kept.shape)
+    columns = {name: type for name, type in flow.shape.columns.items() if name in names}
+    values = {name: syntax.Name(name) for name in columns}
+    shape = shape_of(columns, flow.shape.unsure)
+    return replace(flow, of=_mapped(step, flow, shape, values), shape=shape)
+
+
+def _computes(
+    step: StepContext, source: RowSchema, shape: RowSchema, values: Mapping[str, syntax.Expression]
+) -> list[Compute]:
+    """Compile each column so that its values have exactly its type, which stores rely on to decode them."""
+    rows = step.rows(source)
+
+    def compiled(name: str, type: SqlType) -> Compute:
+        value = values[name]
+        compute = rows.compute(value)
+        if is_clock(value):  # The rows of a batch are processed at the same time.
+            return lambda some: compute(some[:1]) * len(some)
+        is_name = isinstance(value, syntax.Name)
+        is_other = isinstance(value, syntax.Name) and source.columns[value.name] != type
+        if name not in shape.unsure and (
+            (is_other and type.is_number) or (not is_name and type.name == "DOUBLE")
+        ):
+            return lambda some: list(conformed(compute(some), type))
+        return compute
+
+    return [compiled(name, type) for name, type in shape.columns.items()]
+
+
+def _rows(shape: RowSchema, columns: Sequence[Sequence[Any]], count: int) -> list[Any]:
+    return list(map(shape.type, *columns)) if columns else [shape.type()] * count
+
+
+def _mapped(
+    step: StepContext, flow: RowFlow, shape: RowSchema, values: Mapping[str, syntax.Expression]
+) -> Any:
+    computes = _computes(step, flow.shape, shape, values)
+    text = ", ".join(written(values[name], step.parameters) for name in shape.columns) or "no columns"
+    select = StreamExpression(
+        text, lambda some: _rows(shape, [compute(some) for compute in computes], len(some))
+    )
+    return flow.of.map(select, value=shape.type)
+
+
+def _exploded(
+    step: StepContext,
+    flow: RowFlow,
+    shape: RowSchema,
+    values: Mapping[str, syntax.Expression],
+    cubes: Mapping[str, bool],
+) -> Any:
+    rows, expressions = step.rows(flow.shape), [values[name] for name in shape.columns]
+    computes = [rows.compute(one) for one in expressions]
+    explosion = ExplodedQuery(
+        syntax.Query((), syntax.TableReference("")), {id(values[name]): cubes[name] for name in cubes}
+    )
+
+    def explode(some: list[Any]) -> list[Any]:
+        columns, sizes = explosion.rows(expressions, [compute(some) for compute in computes], len(some))
+        return regrouped(_rows(shape, columns, sum(sizes)), sizes)
+
+    text = ", ".join(written(one, step.parameters) for one in expressions)
+    return flow.of.flat_map(StreamExpression(text, explode), value=shape.type)
+
+
+def project(
+    step: StepContext,
+    flow: RowFlow,
+    columns: Mapping[str, SqlType],
+    values: Mapping[str, syntax.Expression],
+    copies: Mapping[str, str],
+    cubes: Mapping[str, bool],
+) -> RowFlow:
+    """Compute rows with new columns.
+
+    Args:
+        step: The context.
+        flow: The input.
+        columns: The columns that later steps use.
+        values: The expression of each column.
+        copies: The input column of each column that is unchanged, whether or not it is used.
+        cubes: The columns to explode, and whether each is a CUBE_EXPLODE.
+    """
+    if columns.keys() <= copies.keys():
+        return relabelled(flow, copies)
+    unsure = [name for name in columns if not flow.shape.unsure.isdisjoint(names_in(values[name]))]
+    shape, scope = shape_of(columns, unsure), step.expressions(flow.shape)
+    result = _with_names(flow, copies)
+    plain = [name for name in columns if name not in cubes]
+    ranges = {name: range_of(values[name], flow, scope) for name in plain}
+    return replace(
+        result,
+        of=_exploded(step, flow, shape, values, cubes) if cubes else _mapped(step, flow, shape, values),
+        shape=shape,
+        times={**result.times, **{name: one for name, one in ranges.items() if one is not None}},
+        bounds=result.bounds.union(name for name in plain if is_bound(values[name], flow, scope)),
+    )
+
+
+# -- time --------------------------------------------------------------------------------------------------
+
+
+def _timed_step(
+    step: StepContext,
+    flow: RowFlow,
+    kind: str,
+    time: syntax.Expression,
+    change: Callable[[RowBatch, list[Any]], RowBatch],
+) -> Node:
+    """Add a step that gets the rows of a stream together with the milliseconds of an expression."""
+    is_timestamp = range_of(time, flow, step.expressions(flow.shape)) == (0, 0) and not flow.has_missing_times
+    column = ColumnFunction(step.rows(flow.shape).of(time), kind)
+
+    def open(task: Task) -> Operate:
+        def operate(rows: RowBatch) -> RowBatch:
+            if is_timestamp:
+                return change(rows, rows.timestamps)
+            values, rows = computed(task, column, rows, node)
+            return change(rows, milliseconds(values)) if values else rows
+
+        return operate
+
+    node = Node(kind, [flow.of.node], open, detail=column, asks=[VALUES], passes=[EACH], is_by_row=True)
+    flow.of.program.add(node)
+    return node
+
+
+def retimed(
+    step: StepContext, flow: RowFlow, time: syntax.Expression, known: Range, shift_ms: int
+) -> RowFlow:
+    """Make an expression minus `shift_ms` the timestamp of each record. `known` is the expression's range."""
+    low, high = known[0] - shift_ms, known[1] - shift_ms
+    if low == high == 0 and not flow.has_missing_times:
+        return flow
+
+    def retime(rows: RowBatch, times: list[Any]) -> RowBatch:
+        if has_none(times):
+            rows, times = (
+                rows.where([one is not None for one in times]),
+                [one for one in times if one is not None],
+            )
+        return rows.with_timestamps([max(0, one - shift_ms) for one in times] if shift_ms else times)
+
+    of = flow.of
+    stream = of.program.stream(
+        _timed_step(step, flow, "time", time, retime), of.key_format, of.value_format, of.is_moved
+    )
+    times = {name: (one - high, other - low) for name, (one, other) in flow.times.items()}
+    if isinstance(time, syntax.Name):
+        times[time.name] = shift_ms, shift_ms
+    return replace(flow, of=stream, times=times, grace_ms=flow.grace_ms + max(high, 0) - min(low, 0))
+
+
+def in_processing_time(step: StepContext, flow: RowFlow, time: syntax.Name, grace_ms: int) -> RowFlow:
+    """Make a column that holds the current time the timestamp of each record."""
+    of, node = flow.of, _timed_step(step, flow, CLOCK, time, RowBatch.with_timestamps)
+    stream = of.program.stream(node, of.key_format, of.value_format, of.is_moved)
+    return replace(flow, of=stream, times={time.name: (0, 0)}, grace_ms=grace_ms, bounds=frozenset())
+
+
+def with_windows(
+    step: StepContext, flow: RowFlow, time: syntax.Expression, window: syntax.Window, names: Collection[str]
+) -> RowFlow:
+    """Repeat each row of a stream for each of its tumbling or hopping windows, and return the named columns."""
+    own = {
+        name: type for name, type in flow.shape.columns.items() if name in names and name not in WINDOW_TYPES
+    }
+    bounds = {name: type for name, type in WINDOW_TYPES.items() if name in names}
+    shape, rows_of = shape_of(own | bounds, flow.shape.unsure), step.rows(flow.shape)
+    computes = [rows_of.compute(syntax.Name(name)) for name in own]
+
+    def assign(rows: RowBatch, times: list[Any]) -> RowBatch:
+        indexes, starts = window_starts(times, window)
+        rows = rows if indexes is None else rows.at(indexes)
+        columns = [compute(rows.shown) for compute in computes]
+        columns += [bound_column(name.removeprefix(WINDOW), starts, window) for name in bounds]
+        return rows.with_values(_rows(shape, columns, len(starts)))
+
+    of, kind = flow.of, f"{window.kind.lower()} {window.size_ms}/{window.advance_ms or window.size_ms} ms"
+    node = _timed_step(step, flow, kind, time, assign)
+    stream = of.program.stream(node, of.key_format, of.program.format(shape.type, "value"), of.is_moved)
+    known = range_of(time, flow, step.expressions(flow.shape))
+    starts = None if known is None else (known[0] - window.size_ms + 1, known[1])
+    times = {} if starts is None else bound_ranges(starts, window)
+    return replace(
+        flow,
+        of=stream,
+        shape=shape,
+        times={**flow.times, **times},
+        bounds=flow.bounds.union(times),
+        grace_ms=flow.grace_ms if window.grace_ms is None else window.grace_ms,
+    )
+
+
+def bound_ranges(starts: Range, window: syntax.Window) -> dict[str, Range]:
+    """Return the range of each bound of tumbling or hopping windows, given the range of their starts."""
+    offsets = {name: bound_offset_ms(name.removeprefix(WINDOW), window) for name in WINDOW_TYPES}
+    return {name: (starts[0] + offset_ms, starts[1] + offset_ms) for name, offset_ms in offsets.items()}
+
+
+# -- UNION ALL ---------------------------------------------------------------------------------------------
+
+
+def union(step: StepContext, flows: Sequence[RowFlow], columns: Mapping[str, SqlType]) -> RowFlow:
+    """Combine the rows of several flows. The result is a table if any of them is."""
+    shape = shape_of(columns, set().union(*(flow.shape.unsure for flow in flows)))
+    values = {name: syntax.Name(name) for name in columns}
+    flows = [replace(flow, of=_mapped(step, flow, shape, values), shape=shape) for flow in flows]
+    is_table = any(flow.is_table for flow in flows)
+    if is_table:
+        of = _merged_tables([updating(flow).of for flow in flows])
+    else:
+        of = flows[0].of.merge(*(flow.of for flow in flows[1:]))
+        of.value_format, of.is_moved = flows[0].of.value_format, True
+    times = {
+        name: (min(flow.times[name][0] for flow in flows), max(flow.times[name][1] for flow in flows))
+        for name in columns
+        if all(name in flow.times for flow in flows)
+    }
+    return RowFlow(
+        of,
+        shape,
+        is_table,
+        times=times,
+        grace_ms=max(flow.grace_ms for flow in flows),
+        bounds=frozenset.intersection(*(flow.bounds for flow in flows)).intersection(times),
+        has_missing_times=any(flow.has_missing_times for flow in flows),
+    )
+
+
+def _merged_tables(tables: Sequence[Any]) -> Any:
+    """Combine the changes of several tables, prefixing each key with the number of its table."""
+
+    def merge(*inputs: RowBatch | None) -> RowBatch:
+        parts = [(b"%d:" % number, rows) for number, rows in enumerate(inputs) if rows]
+        order = list(chain.from_iterable(rows.order for _, rows in parts))
+        merged = RowBatch(
+            [prefix + (key or b"") for prefix, rows in parts for key in rows.keys],
+            list(chain.from_iterable(rows.shown for _, rows in parts)),
+            None,
+            list(chain.from_iterable(rows.timestamps for _, rows in parts)),
+            order,
+            list(chain.from_iterable(rows.olds or [None] * len(rows) for _, rows in parts)),
+        )
+        return merged.at(sorted(range(len(order)), key=order.__getitem__))
+
+    first, parents = tables[0], [table.node for table in tables]
+    node = Node("union", parents, lambda task: merge, asks=[VALUES, OLDS], passes=[EACH], is_table=True)
+    return first.program.table(first.program.add(node), first.program.key_format(None), first.value_format)

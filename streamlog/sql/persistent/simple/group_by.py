@@ -1,0 +1,119 @@
+"""GROUP BY in a persistent or push query that has no subqueries. `group_states.py` describes the state.
+
+Over a table, a group without rows remains with a count of 0, as in ksqlDB. If the query has an aggregate that
+ksqlDB does not support on tables, such as MAX, the group is deleted instead, as in a pull query.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import TYPE_CHECKING, Any
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import Plan
+from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.catalogue.declarations import Declaration
+from streamlog.sql.persistent.catalogue.keys import IN_KEYS
+from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error
+from streamlog.sql.persistent.common.row_expressions import RowExpressions
+from streamlog.sql.persistent.common.windows import windows_of
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.steps.aggregation import add_aggregation
+from streamlog.streams.table import Table
+
+if TYPE_CHECKING:
+    from streamlog.streams.steps.processor import Batch
+
+
+class GroupBy:
+    """The grouping and aggregation of one query."""
+
+    def __init__(self, plan: Plan, rows: RowExpressions, target: Declaration, is_by_key: bool) -> None:
+        """Set up the grouping. `is_by_key` is true if the query groups by the existing record key."""
+        self._plan, self._rows, self._is_by_key = plan, rows, is_by_key
+        self._encode = target.encoder()
+        by_name = dict(zip(plan.names, plan.selected, strict=True))
+        # A legacy entry selects its window bounds only once it has been migrated.
+        self._values = [by_name[name].expression for name in target.value_names if name in by_name]
+        self._drops_null_keys = target.drops_null_keys
+        having = [] if plan.having is None else [plan.having]
+        self._used = plan.results.used([*self._values, *having])
+        """The grouping values and aggregates that the result columns and HAVING refer to."""
+
+    # -- rows to states --------------------------------------------------------------------------------------
+
+    def table(self, of: Any) -> Any:
+        """Group and aggregate a stream or table, and return the table of states."""
+        plan, query, rows = self._plan, self._plan.query, self._rows
+        is_table, is_final = isinstance(of, Table), query.emit == "FINAL"
+        is_standard = is_table and any(
+            fold.about.for_tables is None and not fold.aggregate.can_retract for fold in plan.folds
+        )
+        types = [plan.rows.check(one).type for one in plan.groups]
+        self._states = GroupStates(
+            rows,
+            types,
+            [(fold, [plan.rows.check(one).type for one in fold.arguments]) for fold in plan.folds],
+            query.window,
+            stored={0: rows.key(plan.groups)} if len(types) == 1 and types[0].name not in IN_KEYS else {},
+            is_table=is_table,
+            is_standard=is_standard,
+        )
+        key = None
+        if not self._is_by_key:  # As in a join, the key is NULL if any part is, and the row is then dropped.
+            key = ColumnFunction(
+                rows.key(plan.groups, self._drops_null_keys and len(plan.groups) > 1), "group_by"
+            )
+        has_one_group = all(isinstance(one, syntax.Literal) for one in plan.groups)
+        table = add_aggregation(
+            of,
+            "groups",
+            self._states.aggregates,
+            key,
+            of.key_format if key is None else of.program.key_format(None),
+            None if query.window is None else windows_of(plan.text, query.window, is_read=not is_final),
+            counter=self._states.counter if is_standard and not has_one_group else None,
+            is_net=is_standard,
+        )
+        return table.emit("final") if is_final else table
+
+    def state_of_before(self, state: list[Any]) -> Any:
+        """Convert a legacy state, which starts with the grouping value. See `migration`."""
+        return self._states.from_legacy(state)
+
+    # -- states to results -----------------------------------------------------------------------------------
+
+    def results(self, batch: Batch) -> list[bytes | None]:
+        """Convert a batch of states to serialized result rows. None is a tombstone."""
+        plan, states = self._plan, batch.records
+        size = len(states)
+        found = self._states.key_columns(batch.stored_keys, self._used)
+        found |= self._states.state_columns(states, self._used)
+        values = self._encode([self._result(one, found, size) for one in self._values], size)
+        if plan.having is not None:
+            chosen = plan.results.compute(plan.having, found, size)
+            values = [value if one is True else None for value, one in zip(values, chosen, strict=True)]
+        if plan.query.is_distinct:  # Over a table, the last row with these values may have been deleted.
+            counts = self._states.row_counts(states)
+            values = [value if count else None for value, count in zip(values, counts, strict=True)]
+        if has_none(states):
+            return [None if state is None else value for value, state in zip(values, states, strict=True)]
+        return values
+
+    def _result(self, expression: syntax.Expression, found: dict[str, Any], size: int) -> Sequence[Any]:
+        """Compute a result column. The average of decimals is written as a string, or as a number if rounded."""
+        results = self._plan.results
+        column = results.compute(expression, found, size)
+        is_rounded = isinstance(expression, syntax.Call) and expression.name == "ROUND"
+        if is_rounded and results.check(expression).type.name == "DOUBLE":
+            return [float(one) if isinstance(one, Decimal) else one for one in column]
+        return column
+
+
+def check_tables(plan: Plan) -> None:
+    """Raise SqlError if an aggregate cannot retract the updated rows of a table."""
+    for fold in plan.folds:
+        if message := retraction_error(fold):
+            raise error_at(plan.text, fold.arguments[0].at, fold.arguments[0].width, message)

@@ -1,0 +1,306 @@
+"""Compile a simple persistent query to a `streams` application that is named after the query.
+
+    SELECT ... WHERE ...        rows.filter(where).map(select).to(topic)
+    ... GROUP BY ... HAVING     rows.filter(where).group_by(g).window(...).aggregate(...)
+                                    .to_stream().batches(results).to(topic)
+
+`streams` provides windows, aggregates, joins, offsets and transactions; this module computes the SQL columns.
+For a table, every change is written, and a row that WHERE or HAVING excludes is deleted from the result.
+See `NestedQuery` for subqueries, window functions and the other kinds of joins.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any, Protocol
+
+from msgspec.structs import replace
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import Plan, QueryInput
+from streamlog.sql.functions.types import INTERVAL, NESTED, STRING, SqlType
+from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.persistent.catalogue.declarations import Declaration
+from streamlog.sql.persistent.catalogue.keys import IN_KEYS
+from streamlog.sql.persistent.common.explode import exploded, regrouped
+from streamlog.sql.persistent.common.flows import RowFlow
+from streamlog.sql.persistent.common.inputs import SingleSource
+from streamlog.sql.persistent.common.outputs import encoded_key, for_type, serialized, write_results
+from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
+from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
+from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables
+from streamlog.streams.app import Streams
+from streamlog.streams.table import Table as StreamsTable
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+
+class SimpleQueryInput(Protocol):
+    """The input of a persistent or push query: a single source or a join."""
+
+    @property
+    def table(self) -> QueryInput:
+        """The columns of the input."""
+
+    @property
+    def is_table(self) -> bool:
+        """Whether the input is a table, in which only the latest row per key counts."""
+
+    @property
+    def partitions(self) -> int:
+        """The largest partition count among the input topics."""
+
+    @property
+    def topics(self) -> list[str]:
+        """The names of the input topics, without duplicates."""
+
+    @property
+    def in_keys(self) -> Sequence[str]:
+        """The columns that make up the record key, if there are several."""
+
+    def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> RowFlow:
+        """Return the rows with the given columns. If `keeps` is true, table changes include the old row."""
+
+
+class SimpleQuery:
+    """A validated query that runs continuously."""
+
+    def __init__(
+        self,
+        text: str,
+        query: syntax.Query,
+        source: SimpleQueryInput,
+        parameters: Sequence[Any],
+        semantics: int,
+    ) -> None:
+        """Plan and validate the query.
+
+        Raises:
+            SqlError: The query is invalid or cannot run continuously.
+        """
+        self.semantics = semantics
+        self._exploded = exploded(text, query)
+        query = self._exploded.query
+        plan = Plan(text, query, source.table, parameters)
+        if plan.is_grouped and not plan.groups:  # Aggregate all rows as a single group.
+            query = replace(query, group_by=(syntax.Literal("all"),))
+            plan = Plan(text, query, source.table, parameters)
+        self.query, self.plan, self._source, self._parameters = query, plan, source, parameters
+        self._names = plan.rows.used([*plan.inputs, *query.partition_by])
+        if query.partition_by and (plan.is_grouped or source.is_table):
+            by = query.partition_by[0]
+            message = "PARTITION BY is not allowed for a table, whose rows keep their primary key"
+            raise error_at(text, by.at, by.width, message)
+        if source.is_table or plan.is_grouped:
+            self._exploded.refuse_groups(text)
+        if query.window is not None and (not plan.is_grouped or source.is_table):
+            message = "WINDOW needs GROUP BY over a stream"
+            raise error_at(text, query.window.at, query.window.width, message)
+        if query.emit == "FINAL" and query.window is None:
+            raise error_at(text, query.at, query.width, "EMIT FINAL needs a WINDOW clause")
+        for column in plan.selected:
+            if plan.results.check(column.expression).type == INTERVAL:
+                message = "an INTERVAL cannot be stored; use EXTRACT(EPOCH FROM ...) to get its seconds"
+                raise error_at(text, column.expression.at, column.expression.width, message)
+        if plan.is_grouped and source.is_table:
+            check_tables(plan)
+        self.is_table = plan.is_grouped or source.is_table
+        self.found: dict[str, str | dict[str, str]] = {}
+        """The inferred schemas of undeclared sources, in the format of `Entry.found`."""
+        self.groups: GroupBy | None = None
+        """The grouping of the most recently built application."""
+
+    @property
+    def names(self) -> list[str]:
+        """The names of the result columns."""
+        return self.plan.names
+
+    @property
+    def expansions(self) -> Expansions:
+        """The columns that each `*` in the query's text stands for."""
+        return expansions_of(self.plan, self._source.table)
+
+    @property
+    def partitions(self) -> int:
+        """The largest partition count among the input topics."""
+        return self._source.partitions
+
+    @property
+    def columns(self) -> dict[str, SqlType]:
+        """The names and types of the result columns."""
+        types = [
+            self._exploded.type_of(
+                self.plan.text, column.expression, self.plan.results.check(column.expression).sure_type
+            )
+            for column in self.plan.selected
+        ]
+        return dict(zip(self.plan.names, types, strict=True))
+
+    def keys(self, cluster: Cluster, is_strict: bool = False) -> list[str]:
+        """Return the result columns that form the record key, or none if the key is not fully selected.
+
+        Args:
+            cluster: The cluster that the query runs on.
+            is_strict: Follow ksqlDB, which stores no key column in the value. By default, nested keys and
+                the keys of a source with several key columns are stored in the value as well.
+
+        Raises:
+            SqlError: `is_strict` is true, but a selected column cannot be read back from the key.
+        """
+        plan, by = self.plan, self.query.partition_by
+        expressions: list[syntax.Expression] = [
+            syntax.Name(f"group {number}") for number in range(len(plan.groups))
+        ]
+        if not plan.is_grouped:
+            expressions = list(by)
+        selected = list(zip(plan.names, plan.selected, strict=True))
+        if expressions:
+            by_shape = {shape(column.expression): name for name, column in selected}
+            names = [by_shape.get(shape(one), "") for one in expressions]
+            readable = (*IN_KEYS, *NESTED) if is_strict else IN_KEYS
+            is_readable = len(names) > 1 or plan.results.check(expressions[0]).type.name in readable
+        else:
+            by_column = {
+                plan.rows.used([column.expression])[0]: name
+                for name, column in reversed(selected)
+                if isinstance(column.expression, syntax.Name)
+            }
+            if not (is_strict and isinstance(self._source, SingleSource) and self._source.key_columns):
+                keys = {by_column[one] for one in self._keys_of_rows(cluster) if one in by_column}
+                return [name for name in plan.names if name in keys][:1]
+            names, is_readable = [by_column.get(one, "") for one in self._source.key_columns], True
+        is_complete = is_readable and "" not in names and len(set(names)) == len(names)
+        if is_strict and any(names) and not is_complete:
+            message = (
+                "key_in_value=false needs every key column selected once, with a known type other than BYTES"
+            )
+            raise error_at(plan.text, self.query.at, self.query.width, message)
+        return names if is_complete else []
+
+    @property
+    def topics(self) -> list[str]:
+        """The names of the input topics."""
+        return self._source.topics
+
+    @property
+    def needs_order(self) -> bool:
+        """Whether the results depend on the order in which records of different partitions interleave."""
+        return len(self.topics) > 1 or (self.query.window is not None and self.partitions > 1)
+
+    def _keys_of_rows(self, cluster: Cluster) -> frozenset[str]:
+        """Return the columns whose values equal the key of the input rows."""
+        return self._source.flow(Streams(cluster, "keys"), self._names, keeps=False).keys
+
+    def keeps_keys(self, cluster: Cluster, target: Declaration) -> bool:
+        """Return whether the rows of a table, and so its tombstones, keep their keys in the target table."""
+        types = dict(target.keys.columns)
+        if not self.is_table or (target.keys.format == "KAFKA" and set(types.values()) != {STRING}):
+            return False
+        selected = dict(zip(target.order, self.plan.selected, strict=True))
+        by = [selected[name].expression for name in types]
+        if not all(isinstance(one, syntax.Name) for one in by):
+            return False
+        names = [self.plan.rows.used([one])[0] for one in by]
+        return names == list(self._source.in_keys) or (
+            len(names) == 1 and names[0] in self._keys_of_rows(cluster)
+        )
+
+    def _is_by_key(self, cluster: Cluster) -> bool:
+        """Return whether the query groups by the existing record key, which then needs no decoding."""
+        plan, groups = self.plan, self.plan.groups
+        if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
+            return False
+        is_text = plan.rows.check(groups[0]).type.name == "STRING"
+        return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
+
+    def application(
+        self,
+        cluster: Cluster,
+        name: str,
+        target: Declaration,
+        *,
+        inserts: bool = False,
+        exactly_once: bool = True,
+    ) -> Streams:
+        """Build the `streams` application that runs the query.
+
+        Args:
+            cluster: The cluster to run on.
+            name: The name of the application.
+            target: The stream or table to write to. Its columns match the result columns by position.
+            inserts: Whether the target exists independently of the query, as with INSERT INTO. Its keys are
+                then built from the result columns. Otherwise the target has the query's column names, and the
+                records already carry its key columns in their keys.
+            exactly_once: Whether to process records in transactions.
+
+        Raises:
+            SqlError: The query uses an unsupported join or an invalid window.
+        """
+        target = target.bound(cluster)
+        plan, query = self.plan, self.query
+        app = Streams(cluster, name, exactly_once=exactly_once)
+        is_by_key = plan.is_grouped and self._is_by_key(cluster)
+        names = self._names
+        if is_by_key:
+            names = plan.rows.used([one for one in plan.inputs if one is not plan.groups[0]])
+        flow = self._source.flow(app, names, keeps=plan.is_grouped)
+        rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters, self.semantics)
+        of, where = flow.of, None if query.where is None else rows.of(query.where)
+        has_changes = isinstance(of, StreamsTable)
+        """If false, the rows form a stream in which None is a tombstone."""
+        if where is not None and (has_changes or not self.is_table or plan.is_grouped):
+            of = of.filter(is_true(where))
+        elif where is not None:
+            of = of.map(_or_none(where), value=flow.shape.type)
+        if plan.is_grouped:
+            self.groups = groups = GroupBy(plan, rows, target, is_by_key)
+            results = groups.table(of).to_stream().batches(groups.results, value="bytes")
+            write_results(results, target, has_final_keys=False, sets_time=True)
+            return app
+        stream = of.to_stream() if has_changes else of
+        columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
+        keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
+        has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
+        encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
+        if encodes_keys:
+            keys = [columns[name].expression for name in target.keys.names]
+            stream = stream.rekey(encoded_key(rows, keys, target, self._parameters))
+        elif target.keys.format == "NONE" and not target.keys.columns and not self.is_table:
+            stream = stream.rekey(StreamExpression("NULL", lambda some: [None] * len(some)))
+        elif query.partition_by:
+            stream = stream.rekey(rows.key(query.partition_by))
+        values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
+        selected = self._selected(rows, values, target)
+        step = stream.flat_map if self._exploded.cubes else stream.map
+        # The retention of an existing target would count from an old event time.
+        write_results(step(selected, value="bytes"), target, encodes_keys, sets_time=not inserts)
+        return app
+
+    def _selected(
+        self, rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration
+    ) -> StreamExpression:
+        """Return an expression that computes the result columns and serializes them for the target."""
+        if not self._exploded.cubes:
+            return serialized(rows, columns, target, self._parameters)
+        computes = [rows.compute(one) for one in columns]
+        encode = target.encoder()
+
+        def explode(some: list[Any]) -> list[Any]:
+            """Return a list of results for each input row."""
+            found, sizes = self._exploded.rows(columns, [compute(some) for compute in computes], len(some))
+            return regrouped(encode(found, sum(sizes)), sizes)
+
+        text = ", ".join(written(one, self._parameters) for one in columns)
+        return StreamExpression(text, explode)
+
+
+def _or_none(condition: StreamExpression) -> StreamExpression:
+    """Return an expression that keeps rows matching the condition and replaces the others with None."""
+    compute = condition.compute
+    return StreamExpression(
+        repr(condition),
+        lambda rows: [row if one is True else None for row, one in zip(rows, compute(rows), strict=True)],
+    )

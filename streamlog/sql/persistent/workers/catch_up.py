@@ -1,0 +1,256 @@
+"""Bring persistent queries up to date before a SELECT reads their results, wherever they run.
+
+    a worker of this process has all partitions    wait until it is idle
+    other processes run it, or share it            wait for the offsets that their group commits
+    no process runs it                             run it in the calling thread, up to the end of its input
+
+If a process is killed during the wait, it leaves the group after the session timeout, and the last case
+applies. A read-only cluster cannot run queries, so its result gets a warning instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from contextlib import ExitStack
+from functools import cached_property
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.rows import ResultWarning
+from streamlog.errors import AuthorizationError, StreamlogTimeoutError
+from streamlog.sql.execution import warn
+from streamlog.sql.persistent.planner import can_hold_results, query_of
+from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
+from streamlog.sql.persistent.workers.supervisor import is_runnable
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.record import TopicPartition
+    from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
+    from streamlog.sql.persistent.catalogue.status import QueryStatuses
+    from streamlog.sql.persistent.workers.supervisor import Workers
+    from streamlog.sql.persistent.workers.worker import Worker
+
+STALLED_MS_MAX: Final = 60_000
+"""The time limit for other processes that commit nothing."""
+READ_ONLY_STALLED_MS_MAX: Final = 10_000
+RELEASE_MS_MAX: Final = 6_000
+"""Longer than the idle timeout, after which results are emitted without a request."""
+TRANSACTION_MS_MAX: Final = 25_000
+"""Longer than the brokers take to abort the transaction of a process that was killed."""
+FOREIGN_TRANSACTION_MS_MAX: Final = 1_000
+"""The limit for the target of an INSERT query, where the transaction may be the caller's own."""
+FETCH_WAIT_MS: Final = 10
+"""On Kafka, a seek takes effect only after the pending fetch has returned."""
+
+
+class _Confirmed(NamedTuple):
+    """The state in which a query was last found to be up to date."""
+
+    revision: int
+    group: QueryGroup
+    ends: dict[TopicPartition, int]
+    assignment: tuple[Worker, int] | None
+    """The local worker that had all partitions, and the number of its rebalances."""
+
+
+class CatchUp:
+    """Brings queries up to date, and remembers how far they were to make the next check cheap."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        catalogue: Catalogue,
+        statuses: QueryStatuses,
+        workers: Workers,
+        group: Callable[[CatalogueEntry], QueryGroup],
+    ) -> None:
+        self.cluster, self.catalogue, self.statuses, self.workers = cluster, catalogue, statuses, workers
+        self._group = group
+        self._confirmed: dict[str, _Confirmed] = {}
+
+    def __call__(self, entries: Iterable[CatalogueEntry]) -> None:
+        """Block until the queries, in order, have processed all existing records, and report their problems.
+
+        Raises:
+            StreamlogTimeoutError: Other processes run a query, and have made no progress for a minute.
+            StreamlogError: A query failed, also after a restart.
+        """
+        for entry in entries:
+            while not self._catch_up(entry.name):
+                pass
+            worker = self.workers.get(entry.name)
+            # In this order, counts that are just being published are found in one place or the other.
+            if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
+                warn(self.workers.status_of(entry.name).warnings(entry.name))
+
+    def _catch_up(self, name: str) -> bool:
+        """Bring one query up to date. Return False if its entry changed in the meantime."""
+        known = self._confirmed.get(name)
+        if known is not None and known.revision != self.catalogue.revision(name):
+            known = None
+        if known is not None and known.ends == known.group.high_watermarks(known.group.inputs):
+            return True
+        self._confirmed.pop(name, None)
+        entry, revision = self.catalogue.versioned(name)
+        if entry is None or not is_runnable(entry):
+            return True
+        group = self._group(entry) if known is None else known.group
+        ends = group.high_watermarks(group.inputs)
+        with ExitStack() as resources:
+            wait = _Wait(self, entry, revision, group, resources)
+            if not wait.until_processed():
+                return self.catalogue.revision(name) == revision
+            if (worker := self.workers.get(name)) is not None:
+                worker.wait_until_applied()
+            assignment = None if wait.owner is None else (wait.owner, wait.owner.assignments)
+            is_known = assignment is not None and known is not None and known.assignment == assignment
+            if (is_known and not self.workers.is_remote) or wait.until_visible():
+                self._confirmed[name] = _Confirmed(revision, group, ends, assignment)
+        return self.catalogue.revision(name) == revision
+
+
+class _Wait:
+    """One wait for one revision of a query.
+
+    Attributes:
+        owner: The local worker that processed the records, if it had all partitions.
+    """
+
+    def __init__(
+        self, queries: CatchUp, entry: CatalogueEntry, revision: int, group: QueryGroup, resources: ExitStack
+    ) -> None:
+        self._cluster, self._catalogue = queries.cluster, queries.catalogue
+        self._statuses, self._workers = queries.statuses, queries.workers
+        self._entry, self._revision, self._group, self._resources = entry, revision, group, resources
+        self.owner: Worker | None = None
+        self._has_restarted = False
+        self._waited_ms = self._progress_ms = 0
+        self._needs_release = can_hold_results(query_of(entry)) and not self._workers.is_read_only
+        self._request: tuple[int, int] | None = None
+        """The number of the request for the results that are held back, and when it was written."""
+
+    @cached_property
+    def _consumer(self) -> Consumer:
+        consumer = self._cluster.consumer(isolation_level="read_committed", fetch_max_wait_ms=FETCH_WAIT_MS)
+        return self._resources.enter_context(consumer)
+
+    @cached_property
+    def _backlog(self) -> Backlog:
+        return Backlog(self._group, self._consumer)
+
+    def until_processed(self) -> bool:
+        """Wait until the existing records are processed. Return False if they will not be."""
+        for waited_ms in polling(self._cluster):
+            self._waited_ms = waited_ms
+            if self._catalogue.revision(self._entry.name) != self._revision:
+                break
+            worker = self._workers.get(self._entry.name)
+            if worker is not None and worker.revision != self._revision:
+                worker = None
+            if worker is not None and worker.is_running:
+                if self._follow(worker):
+                    return True
+            elif worker is not None and worker.failure is not None and self._has_restarted:
+                raise worker.failure
+            elif self._group.runners():
+                self._workers.forget_stores(self._entry.name)
+                if self._is_processed():
+                    return True
+                if self._is_stalled():
+                    break
+            elif self._workers.is_read_only:
+                return self._check_stopped()
+            elif self._run_here(worker):
+                return True
+        return False
+
+    def _follow(self, worker: Worker) -> bool:
+        """Wait briefly for a worker of this process, and return whether the records are processed."""
+        if worker.wait_until_idle() and worker.owns_all:
+            self.owner = worker
+            return True
+        return worker.is_running and self._is_processed()
+
+    def _run_here(self, previous: Worker | None) -> bool:
+        """Start the query in this process, and return whether the records are processed."""
+        if previous is not None and previous.failure is not None and not previous.is_inline:
+            self._has_restarted = True
+            self._workers.start([self._entry])
+            return False
+        worker = self._workers.run_inline(self._entry.name, self._is_processed)
+        if worker is None or not worker.is_complete:
+            return False
+        self.owner = worker if worker.owns_all else None
+        return True
+
+    def _is_processed(self) -> bool:
+        """Return whether the group as a whole has processed the records and emitted their results."""
+        before = self._backlog.committed
+        is_processed = self._backlog.is_processed()
+        if self._backlog.committed != before:
+            self._progress_ms = self._waited_ms
+        if is_processed and self._needs_release:
+            if not self._is_released():
+                return False
+            self._needs_release = False
+            self._backlog.recheck_repartitioned()
+            return self._backlog.is_processed()
+        return is_processed
+
+    def _is_released(self) -> bool:
+        """Request the results that only wait for idle partitions, and return whether they were emitted."""
+        name, now_ms = self._entry.name, runtime_of(self._cluster).clock.monotonic_ms()
+        if self._request is None:
+            try:
+                self._statuses.update(name, lambda status: replace(status, requested=status.requested + 1))
+            except AuthorizationError:
+                return True
+            self._request = self._statuses.get(name).requested, now_ms
+        number, since_ms = self._request
+        assigned = [str(tp) for member in self._group.runners() for tp in member.assignment]
+        released = self._statuses.get(name).released
+        is_released = bool(assigned) and all(released.get(tp, 0) >= number for tp in assigned)
+        return is_released or now_ms - since_ms >= RELEASE_MS_MAX
+
+    def _is_stalled(self) -> bool:
+        """Return whether a read-only cluster should stop waiting. Any other cluster raises an error then."""
+        limit_ms = READ_ONLY_STALLED_MS_MAX if self._workers.is_read_only else STALLED_MS_MAX
+        if self._waited_ms - self._progress_ms < limit_ms:
+            return False
+        problem = f"runs in another process, which has made no progress for {limit_ms // 1000} s"
+        if not self._workers.is_read_only:
+            raise StreamlogTimeoutError(
+                f"query {self._entry.name} {problem}; repeat the statement, or stop that process"
+            )
+        self._warn(problem)
+        return True
+
+    def _check_stopped(self) -> bool:
+        """Return whether a query that no process runs is up to date, and warn otherwise."""
+        if self._backlog.is_processed():
+            return True
+        error = self._statuses.get(self._entry.name).error
+        self._warn("is not running" if error is None else f"has failed ({error})")
+        return False
+
+    def until_visible(self) -> bool:
+        """Wait until no open transaction hides committed results. Warn and return False if one remains.
+
+        A transaction's offsets can become visible before its records, and the last transaction of a process
+        that was killed stays open until it times out.
+        """
+        ends = self._group.high_watermarks([self._group.output])
+        limit_ms = TRANSACTION_MS_MAX if self._entry.into is None else FOREIGN_TRANSACTION_MS_MAX
+        waits = polling(self._cluster)
+        while ends and any(end < ends[tp] for tp, end in self._consumer.end_offsets(list(ends)).items()):
+            if next(waits) >= limit_ms:
+                self._warn(f"writes to {self._group.output}, where a transaction is still open")
+                return False
+        return True
+
+    def _warn(self, problem: str) -> None:
+        warn([ResultWarning(f"the result may be out of date: query {self._entry.name} {problem}", 0)])

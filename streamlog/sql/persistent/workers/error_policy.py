@@ -1,0 +1,231 @@
+"""The error policy of persistent queries, for records that cannot be processed.
+
+    Options                   SQL fails on a record        a user-defined function raises
+    none                      dead letter                  the query stops
+    dead_letters='topic'      dead letter                  dead letter
+    on_error='skip'           dropped                      dropped
+    on_error='raise'          the query stops              the query stops
+
+SQL fails on the same record at every attempt, so stopping would block the query forever. A function can be
+fixed, or may depend on a service that is temporarily down.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from functools import wraps
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.core.cluster.topic_changes import validate_topic_name
+from streamlog.errors import InvalidTopicError, SerializationError, StreamProcessingError
+from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.wording import plural
+from streamlog.runtime import WARNING, Logger
+from streamlog.sql import syntax
+from streamlog.sql.conversions import Problem, Problems, combined
+from streamlog.sql.lexer import error_at
+from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, QueryStatus
+from streamlog.streams.rows.error_policy import Faults
+from streamlog.streams.running.topics import OUTPUT
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import TopicPartition
+    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+    from streamlog.streams.tasks.task import OutputRecords
+
+OPTIONS: Final = ("on_error", "dead_letters")
+MESSAGE_CHARS_MAX: Final = 200
+RECORD_OVERHEAD_BYTES: Final = 100
+"""An upper bound for the headers of a batch and of its only record."""
+_MARK: Final = "_streamlog_raised_by_function"
+
+
+class ErrorPolicy(NamedTuple):
+    """The values of the options, with None for those that were omitted."""
+
+    on_error: str | None = None
+    dead_letters: str | None = None
+
+
+def split_policy(text: str, node: syntax.Node, options: syntax.Options) -> tuple[ErrorPolicy, syntax.Options]:
+    """Separate the error policy from the other options of a WITH clause.
+
+    Raises:
+        SqlError: An option of the policy is invalid.
+    """
+    given = [(name, value) for name, value in options if name in OPTIONS]
+    policy = ErrorPolicy(**dict(given))
+    if isinstance(policy.on_error, str):
+        policy = policy._replace(on_error=policy.on_error.lower())
+    problem = "on_error or dead_letters is given twice" if len(given) > len(dict(given)) else _problem(policy)
+    if problem is not None:
+        raise error_at(text, node.at, node.width, problem)
+    return policy, tuple(option for option in options if option[0] not in OPTIONS)
+
+
+def _problem(policy: ErrorPolicy) -> str | None:
+    if policy.on_error not in (None, "raise", "skip"):
+        return f"invalid on_error={policy.on_error!r}: expected 'raise' or 'skip'"
+    if policy.dead_letters is None:
+        return None
+    if policy.on_error == "raise":
+        return "dead_letters has no effect with on_error='raise'"
+    try:
+        validate_topic_name(policy.dead_letters)
+    except InvalidTopicError:
+        return f"invalid dead_letters={policy.dead_letters!r}: expected a topic name"
+    return None
+
+
+def dead_letters_of(entry: CatalogueEntry) -> str | None:
+    """Return the topic for the records that a query skips, or None if it has none."""
+    if entry.dead_letters is None and entry.on_error is None:
+        return f"{entry.name}-dead-letters"
+    return entry.dead_letters
+
+
+def marking_errors(function: Callable[..., Any]) -> Callable[..., Any]:
+    """Wrap a user-defined function, so that its exceptions can be distinguished from those of SQL.
+
+    The function may be slow, so a query can also be cancelled between two calls.
+    """
+
+    @wraps(function)
+    def call(*values: Any) -> Any:
+        check_cancelled()
+        try:
+            return function(*values)
+        except Exception as error:
+            vars(error)[_MARK] = True
+            raise
+
+    return call
+
+
+def _is_from_function(error: BaseException | None) -> bool:
+    while error is not None and _MARK not in vars(error):
+        error = error.__cause__
+    return error is not None
+
+
+def summary(error: BaseException) -> str:
+    """Describe an error in one short line."""
+    first_line = str(error).partition("\n")[0]
+    return f"{type(error).__name__}: {first_line[:MESSAGE_CHARS_MAX]}".encode(errors="replace").decode()
+
+
+class QueryFaults(Faults):
+    """Applies a query's error policy, and counts the problems of each batch.
+
+    Attributes:
+        nulls: The values of the current batch that became NULL. Pass this to `conversions.collecting`.
+        bytes_max: The size limit of each topic whose records are checked before they are written.
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        entry: CatalogueEntry | None,
+        inputs: Sequence[str],
+        on_commit: Callable[[QueryStatus], None],
+    ) -> None:
+        """Create the policy.
+
+        Args:
+            cluster: The cluster that the query runs on.
+            entry: The persistent query, or None for a push query, which has the default policy without dead
+                letters.
+            inputs: The topics that the query reads.
+            on_commit: Receives the counts of each committed batch that had problems.
+        """
+        super().__init__(cluster, "skip", None if entry is None else dead_letters_of(entry))
+        self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
+        self._policy = ErrorPolicy() if entry is None else ErrorPolicy(entry.on_error, entry.dead_letters)
+        self._skipped: Problems = {}
+        self._has_skipped = False
+        self.nulls: Problems = {}
+        self.bytes_max: dict[str, int] = {}
+
+    def start_batch(self) -> None:
+        super().start_batch()
+        self._skipped = {}
+        self.nulls.clear()
+
+    def finish_batch(self) -> None:
+        super().finish_batch()
+        if self._skipped or self.nulls:
+            self._on_commit(QueryStatus(skipped=self._skipped, nulls=dict(self.nulls)))
+
+    def check_output(self, sends: Sequence[OutputRecords]) -> None:
+        for send in sends if self.bytes_max else ():
+            limit = self.bytes_max.get(send.topic)
+            if limit is None:
+                continue
+            pairs = zip(send.keys, send.values, strict=True)
+            size = max((len(key or b"") + len(value or b"") for key, value in pairs), default=0)
+            if size + RECORD_OVERHEAD_BYTES > limit:
+                raise SerializationError(
+                    f"the result has {plural(size, 'byte')}, which exceeds max.message.bytes of {send.topic}"
+                )
+
+    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool) -> None:
+        super().drop_late(count, windows, stream_ms, are_kept)
+        problem = Problem(count, f"stream time was {stream_ms} ms", None)
+        self._skipped = combined(self._skipped, {LATE: problem})
+
+    def _stops(self, error: Exception) -> bool:
+        return self._policy.on_error == "raise" or (
+            self._policy == ErrorPolicy() and _is_from_function(error)
+        )
+
+    def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
+        """Apply the policy to a result that a watermark released. It has no record, and so no dead letter."""
+        if not is_fault_of_record(error):
+            raise error
+        if self._stops(error):
+            message = f"a result of partition {partition} failed in {step}: {type(error).__name__}: {error}"
+            raise StreamProcessingError(message, partition=partition, step=step) from error
+        self.skipped += 1
+        problem = Problem(1, summary(error), None)
+        self._skipped = combined(self._skipped, {DROPPED: problem})
+
+    def judge(
+        self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
+    ) -> None:
+        if not is_fault_of_record(error):
+            raise error
+        if self._stops(error):
+            message = f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
+            if self._entry is not None:
+                resume = f"RESUME {self._entry.name} WITH (on_error='skip')"
+                message += f"; to skip such records, run {resume} or WITH (dead_letters='topic')"
+            raise StreamProcessingError(
+                message,
+                topic=partition.topic,
+                partition=partition.partition,
+                offset=offset,
+                step=step,
+            ) from error
+        if self._entry is not None and not self._has_skipped:
+            self._prepare(self._entry.name, partition, offset, error)
+        super().judge(partition, offset, error, step, has_letter)
+        problem = Problem(1, summary(error), (partition.topic, partition.partition, offset))
+        self._skipped = combined(self._skipped, {self.dead_letters or DROPPED: problem})
+
+    def _prepare(self, name: str, partition: TopicPartition, offset: int, error: Exception) -> None:
+        """Create the dead-letter topic and log a warning. Called for the first skipped record of a run."""
+        topic = self.dead_letters
+        if topic is not None and topic not in self._cluster.topics:
+            DerivedTopics(self._cluster, self._inputs).create(topic, 1, OUTPUT)
+        Logger("streamlog.sql").log(
+            WARNING,
+            "query %s skips record %d of %s: %s. SHOW QUERIES EXTENDED counts such records",
+            name,
+            offset,
+            partition,
+            summary(error),
+        )
+        self._has_skipped = True

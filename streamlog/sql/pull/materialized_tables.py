@@ -1,0 +1,236 @@
+"""Read materialized tables from the state store of a local query instead of from its output topic.
+
+    SELECT * FROM per_page WHERE page = '/cart'                          key lookup
+    SELECT * FROM per_page WHERE page BETWEEN '/a' AND '/b'              key range scan
+    SELECT * FROM per_minute WHERE page = '/cart' AND windowstart > ?    window range scan for one key
+
+States are converted to rows by the same code that writes the output topic, so both give the same result. The
+store evicts old windows and the topic does not, so the topic is read unless a condition on `windowstart`
+limits the query to windows that are still retained.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from copy import copy
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.columns import Columns
+from streamlog.errors import IllegalStateError
+from streamlog.sql import syntax
+from streamlog.sql.columns.topic_source import NO_PARTITION, Block, TopicSource
+from streamlog.sql.functions.types import SqlType, cast
+from streamlog.sql.parsing.tree_transforms import conditions_of
+from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.streams.rows.formats import written_key
+
+if TYPE_CHECKING:
+    from streamlog.sql.context import Context
+    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+    from streamlog.streams.app import Streams
+    from streamlog.streams.running.views import StoreView
+
+STORE: Final = "groups"
+_KEYS: Final = ("STRING", "INTEGER", "BIGINT")
+"""Types for which equal values serialize to equal keys."""
+_MIRRORED: Final = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
+
+
+class _Batch(msgspec.Struct):
+    """The parts of a batch that `Groups.results` reads."""
+
+    stored_keys: list[bytes]
+    records: list[Any]
+
+
+class _Compared(msgspec.Struct):
+    """A comparison of a column with a constant in a WHERE clause."""
+
+    column: str
+    sign: str
+    value: syntax.Literal | syntax.Parameter
+
+
+class MaterializedTable:
+    """The result table of a persistent query with GROUP BY."""
+
+    named = None
+
+    def __init__(
+        self, topic: TopicSource, persistent: SimpleQuery, app: Callable[[], Streams | None]
+    ) -> None:
+        """Set up access to the table.
+
+        Args:
+            topic: The query's output topic.
+            persistent: The query.
+            app: A function that returns the query's running or last finished application in this process.
+        """
+        self._topic, self._app = topic, app
+        assert persistent.groups is not None
+        self._results = persistent.groups.results
+        self._is_windowed = persistent.query.window is not None
+        groups = {f"group {number}": number for number in range(len(persistent.plan.groups))}
+        self._groups = {
+            name: groups[column.expression.name]
+            for name, column in zip(persistent.plan.names, persistent.plan.selected, strict=True)
+            if isinstance(column.expression, syntax.Name) and column.expression.name in groups
+        }
+        """The result columns that are part of the key, with their positions in it."""
+        self._types = [persistent.plan.rows.check(one).type for one in persistent.plan.groups]
+        self._view: tuple[Streams, StoreView] | None = None
+        self._compared: list[_Compared] = []
+        self.parameters: Sequence[Any] = ()
+
+    @property
+    def columns(self) -> Mapping[str, SqlType]:
+        return self._topic.columns
+
+    @property
+    def shown(self) -> Sequence[str]:
+        return self._topic.shown
+
+    def look_at_all(self) -> bool:
+        return False
+
+    def narrowed(self, where: syntax.Expression | None, parameters: Sequence[Any]) -> MaterializedTable:
+        """Return a copy that reads only the keys and windows that can match the WHERE clause."""
+        found = [] if where is None else [one for part in conditions_of(where) for one in _compared(part)]
+        names = {name.upper(): name for name in (*self._groups, "windowstart")}
+        narrow = copy(self)
+        narrow.parameters = parameters
+        narrow._compared = [
+            _Compared(names[one.column.upper()], one.sign, one.value)
+            for one in found
+            if one.column.upper() in names
+        ]
+        return narrow
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        app = self._app()
+        found = None
+        if app is not None and not follows and self._topic.is_in_values(names):
+            if self._view is None or self._view[0] is not app:
+                self._view = app, app.store(STORE)
+            with suppress(IllegalStateError):  # The query has only just started, so read its topic instead.
+                found = self._stored(self._view[1])
+        if found is None:
+            yield from self._topic.blocks(names, follows)
+            return
+        keys, values = found
+        if None in values:  # HAVING excludes these rows.
+            keys = [key for key, value in zip(keys, values, strict=True) if value is not None]
+            values = [value for value in values if value is not None]
+        if keys:
+            part = Columns(self._topic.name, NO_PARTITION, range(len(keys)), None, [*keys], values)
+            yield len(keys), self._topic.block(part, names)
+
+    def _stored(self, view: StoreView) -> tuple[list[bytes], list[bytes | None]] | None:
+        """Return keys and values in the topic's format, or None if some windows may have been evicted."""
+        since_ms, until_ms = 0, None
+        if self._is_windowed:
+            since_ms, until_ms = self._span()
+            if since_ms < view.kept_since_ms:
+                return None
+        keys, states = view.written(*self._range(), since_ms, until_ms)
+        return keys, self._results(_Batch(keys, states))  # type: ignore[arg-type]
+
+    def _value(self, one: _Compared) -> Any:
+        return (
+            self.parameters[one.value.number] if isinstance(one.value, syntax.Parameter) else one.value.value
+        )
+
+    def _range(self) -> tuple[bytes, bytes | None]:
+        """Return the range of keys that can match the conditions. The end is exclusive."""
+        values: dict[int, Any] = {}
+        start, end = b"", None
+        for one in self._compared:
+            number = self._groups.get(one.column)
+            if number is None:
+                continue
+            value, type = self._value(one), self._types[number].name
+            if one.sign == "=" and (type in _KEYS or (type == "ANY" and isinstance(value, str))):
+                values[number] = value if type == "ANY" else cast(value, self._types[number])
+            # Strings sort in the same order as their UTF-8 bytes.
+            elif type == "STRING" and len(self._types) == 1 and isinstance(value, str):
+                limit = value.encode() + b"\0" * (one.sign in (">", "<="))
+                if one.sign in (">", ">="):
+                    start = max(start, limit)
+                else:
+                    end = limit if end is None else min(end, limit)
+        if len(values) < len(self._types):
+            return start, end
+        several = [values[number] for number in range(len(self._types))]
+        key = written_key(several[0] if len(several) == 1 else several)
+        return key, key + b"\0"
+
+    def _span(self) -> tuple[int, int | None]:
+        """Return the range of window start times that can match the conditions. The end is exclusive."""
+        since_ms, until_ms = 0, None
+        for one in self._compared:
+            value = self._value(one)
+            if one.column != "windowstart" or not isinstance(value, int):
+                continue
+            if one.sign in ("=", ">", ">="):
+                since_ms = max(since_ms, value + (one.sign == ">"))
+            if one.sign in ("=", "<", "<="):
+                end_ms = value + (one.sign != "<")
+                until_ms = end_ms if until_ms is None else min(until_ms, end_ms)
+        return since_ms, until_ms
+
+
+class MaterializedTables:
+    """The materialized tables of the queries in this process."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._tables: dict[str, tuple[int, MaterializedTable | None]] = {}
+
+    def table(self, name: str) -> MaterializedTable | None:
+        """Return the named materialized table, or None if it must be read from its topic.
+
+        A table is read from its topic if the cluster is remote, or unless this process has computed all of it.
+        """
+        context = self._context
+        if type(context.cluster) is not Cluster or context.workers.app(name) is None:
+            return None
+        entry = context.catalogue.find(name)
+        if entry is None or not entry.query or entry.is_paused:
+            return None
+        end = context.catalogue.end
+        if self._tables.get(entry.name, (-1, None))[0] != end:
+            self._tables[entry.name] = end, self._build(entry)
+        return self._tables[entry.name][1]
+
+    def _build(self, entry: CatalogueEntry) -> MaterializedTable | None:
+        context = self._context
+        persistent = context.planner.query(entry)
+        if not isinstance(persistent, SimpleQuery):
+            return None
+        if not persistent.plan.is_grouped or persistent.query.emit == "FINAL":
+            return None
+        declared = entry.declared
+        if declared.keys.needs_conversion or declared.event_time is not None:
+            return None
+        persistent.application(context.cluster, entry.name, declared)
+        topic = context.planner.topic(declared.topic, declared)
+        return MaterializedTable(topic, persistent, partial(context.workers.app, entry.name))
+
+
+def _compared(part: syntax.Expression) -> list[_Compared]:
+    """Extract the comparisons between a column and a constant from a condition."""
+    constants = (syntax.Literal, syntax.Parameter)
+    if isinstance(part, syntax.Binary) and part.operator in _MIRRORED:
+        if isinstance(part.left, syntax.Name) and isinstance(part.right, constants):
+            return [_Compared(part.left.name, part.operator, part.right)]
+        if isinstance(part.right, syntax.Name) and isinstance(part.left, constants):
+            return [_Compared(part.right.name, _MIRRORED[part.operator], part.left)]
+    if isinstance(part, syntax.Between) and not part.is_not and isinstance(part.operand, syntax.Name):
+        limits = ((">=", part.low), ("<=", part.high))
+        return [_Compared(part.operand.name, sign, one) for sign, one in limits if isinstance(one, constants)]
+    return []

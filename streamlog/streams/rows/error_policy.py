@@ -1,0 +1,164 @@
+"""Error handling for records that cannot be decoded or that make a function raise.
+
+    on_error "raise"    fail without committing the batch, and name the record in the error (the default)
+             "skip"     skip the record and count it
+             callable   call it with the record and the exception, then skip the record unless it raises
+    dead_letters        also write the original record to this topic, with headers that describe the error
+
+If a step processes many records in one call and cannot tell which of them failed, the engine retries with
+smaller batches until a single record fails.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.errors import ConfigError, SerializationError, StreamProcessingError
+from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.wording import plural
+from streamlog.record import NO_OFFSET, Record, TopicPartition
+from streamlog.runtime import WARNING, Logger
+from streamlog.streams.rows.async_calls import resolved
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.tasks.task import OutputRecords
+
+_HEADER_PREFIX: Final = "__streams.errors."
+"""The prefix of the error headers. If a record fails again, they are replaced."""
+_ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
+_ALLOWED: Final = "'raise', 'skip' or a callable (record, exception)"
+
+
+class Faults:
+    """An application's error policy, its error counters, and the dead letters of the current batch."""
+
+    def __init__(self, cluster: Cluster, on_error: Any, dead_letters: str | None) -> None:
+        self._cluster = cluster
+        self._on_error = on_error
+        self.dead_letters = dead_letters
+        self.letters: list[tuple[Record, list[tuple[str, bytes | None]]]] = []
+        """The records to write to the dead-letter topic, each with its new headers."""
+        self.culprits: dict[tuple[TopicPartition, int], tuple[Exception, str]] = {}
+        """Records that failed in a batch of their own. The policy is applied when they are read again."""
+        self.skipped = 0
+        """The total number of records that failed and were skipped."""
+        self.dropped = 0
+        """The number of records dropped because an aggregation, table or join requires a key."""
+        self.late = 0
+        """The number of records that arrived after all their windows had closed."""
+
+    def start_batch(self) -> None:
+        """Discard the dead letters of the previous batch, which was either committed or abandoned."""
+        self.letters = []
+
+    def finish_batch(self) -> None:
+        """Note that the current batch has been committed."""
+        self.culprits.clear()
+
+    def check_output(self, sends: Sequence[OutputRecords]) -> None:
+        """Check a task's output before it is written. A subclass may raise to fail the responsible record."""
+
+    def judge(
+        self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
+    ) -> None:
+        """Apply the error policy to a failed record, and return if the record is to be skipped.
+
+        The record is also written to the dead-letter topic, if there is one, unless `has_letter` is false.
+
+        Raises:
+            StreamProcessingError: The policy is `"raise"`. Exceptions from an `on_error` callable propagate.
+        """
+        if not is_fault_of_record(error):
+            raise error
+        if self._on_error == "raise" and self.dead_letters is None:
+            hint = ""
+            if isinstance(error, (AttributeError, TypeError)) and _ON_BYTES.search(str(error)):
+                hint = (
+                    ". Values are bytes unless a format is given, as in "
+                    f"app.stream({partition.topic!r}, value='json')"
+                )
+            elif isinstance(error, (AttributeError, TypeError, SerializationError)) and "coroutine" in str(
+                error
+            ):
+                hint = ". A function returned a coroutine that was not awaited; declare it with `async def`"
+            raise StreamProcessingError(
+                f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}{hint}; "
+                "to skip such records, set on_error='skip' or dead_letters='topic'",
+                topic=partition.topic,
+                partition=partition.partition,
+                offset=offset,
+                step=step,
+            ) from error
+        record = self._record(partition, offset)
+        if callable(self._on_error):
+            resolved(self._on_error(record, error))
+        self.skipped += 1
+        if self.dead_letters is not None and has_letter:
+            about = [
+                ("topic", partition.topic),
+                ("partition", str(partition.partition)),
+                ("offset", str(offset)),
+                ("step", step),
+                ("exception", type(error).__name__),
+                ("message", str(error)[:1000]),
+            ]
+            own = [header for header in record.headers if not header[0].startswith(_HEADER_PREFIX)]
+            self.letters.append(
+                (record, [*own, *((_HEADER_PREFIX + name, text.encode()) for name, text in about)])
+            )
+
+    def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
+        """Apply the error policy to a failed timer. A callable gets a record with no topic."""
+        if not is_fault_of_record(error):
+            raise error
+        if self._on_error == "raise" and self.dead_letters is None:
+            raise StreamProcessingError(
+                f"timer {step} failed at {now_ms} ms, in partition {partition}: {type(error).__name__}: {error}; "
+                "to ignore such failures, set on_error='skip'",
+                partition=partition,
+                step=step,
+            ) from error
+        if callable(self._on_error):
+            resolved(self._on_error(Record("", partition, NO_OFFSET, now_ms, None, None), error))
+        self.skipped += 1
+
+    def drop(self, count: int) -> None:
+        self.dropped += count
+
+    def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool) -> None:
+        """Count late records, and warn the first time unless `are_kept` (they go to a `late=` topic)."""
+        if not self.late and not are_kept:
+            Logger("streamlog.streams").log(
+                WARNING,
+                "dropped %s that arrived too late for %s: stream time is already %d ms. Increase grace to "
+                "include late records, or set late='topic' to keep them. This warning is logged only once",
+                plural(count, "record"),
+                windows,
+                stream_ms,
+            )
+        self.late += count
+
+    def _record(self, partition: TopicPartition, offset: int) -> Record:
+        """Read the original record, including its headers."""
+        found = self._cluster.topic(partition.topic)[partition.partition].read(offset, 1)
+        return found[0]
+
+
+def check_on_error(on_error: object) -> None:
+    """Raise `ConfigError` unless `on_error` is a valid policy."""
+    if on_error not in ("raise", "skip") and not callable(on_error):
+        hint = (
+            f"; to write failed records to a topic, use dead_letters={on_error!r}"
+            if isinstance(on_error, str)
+            else ""
+        )
+        raise ConfigError(
+            f"on_error={on_error!r}: expected {_ALLOWED}{hint}",
+            option="on_error",
+            value=repr(on_error),
+            allowed=_ALLOWED,
+        )

@@ -1,0 +1,231 @@
+"""Static analysis of event time: where each step's time comes from, and which inputs must be ordered.
+
+Two mechanisms make results independent of partitions, processes and batches:
+
+* Ordering. Where the order of records matters, a task merges its inputs by time, and waits for input that
+  has been written but not yet read or repartitioned. It never waits for input that does not exist yet.
+* Watermarks. Windows and stream joins close only when every input partition has passed their end, or has
+  been idle for a while.
+
+This module decides where each mechanism is needed, so that other programs do not pay for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
+
+from streamlog.streams.rows.event_time import TimeRule
+from streamlog.streams.rows.topology import CLOCK, EACH, EVERY, PROCESS, Node, SourceNode, Subtopology
+
+
+class Lineage(NamedTuple):
+    """The origin of the timestamps that reach a step, within its task.
+
+    Attributes:
+        topics: The task's input topics that the records come from.
+        moves: Those of `topics` that are repartition topics.
+        delay_ms: How long earlier steps can hold a record back, in stream time.
+        is_mixed: Whether the records can be less ordered than a single input partition.
+        is_retimed: Whether an earlier step can assign other timestamps.
+        is_foreign: Whether some timestamps are unrelated to the inputs' time, as those of a timer are.
+        drivers: Those of `topics` that advance stream time even if none of their records arrive.
+        is_driven: Whether a source that drives time is among the origins, in this task or an earlier one.
+        held: Those of `topics` whose results an earlier step holds back until their own time advances. They
+            are not skipped when they are idle, because those results would then be late.
+    """
+
+    topics: frozenset[str]
+    moves: frozenset[str] = frozenset()
+    delay_ms: int = 0
+    is_mixed: bool = False
+    is_retimed: bool = False
+    is_foreign: bool = False
+    drivers: frozenset[str] = frozenset()
+    is_driven: bool = False
+    held: frozenset[str] = frozenset()
+
+    @property
+    def has_watermark(self) -> bool:
+        """Whether a watermark limits the stream time of the step."""
+        return self.is_mixed and not self.is_foreign
+
+
+class Timing:
+    """The event-time properties of a planned topology.
+
+    Attributes:
+        lineages: The lineage of each step's input.
+        senders: For each repartition topic, the lineage of the records written to it, and the plan that
+            writes them. A topic comes after those that it depends on.
+        rules: The rule that extracts event time, for the input topics that have one.
+        ordered: The repartition topics whose records are sorted by time when they are read.
+        awaited: Those of `ordered` whose readers wait for all writers. A task cannot wait for records that
+            depend on its own progress, so topics on a cycle are not included.
+        watermarked: The repartition topics whose readers need a watermark.
+        holding: The steps whose stream time decides when results that are held back appear.
+    """
+
+    def __init__(self, nodes: Sequence[Node], plans: Sequence[Subtopology]) -> None:
+        self.plans = plans
+        self.readers = {topic: plan for plan in plans for topic in plan.sources}
+        self.moves = {topic: move for plan in plans for move, topic in plan.sends.items()}
+        self.rules: dict[str, TimeRule] = {}
+        self.lineages: dict[Node, Lineage] = {}
+        self.senders: dict[str, tuple[Lineage, Subtopology]] = {}
+        self._trace(nodes)
+        self.ordered = {
+            topic for topic, move in self.moves.items() if not move.is_commutative or EACH in move.wanted
+        }
+        self.awaited = {topic for topic in self.ordered if not self._is_on_cycle(topic)}
+        self.watermarked: set[str] = set()
+        self.holding: set[Node] = set()
+        topics: dict[Node, str] = {move: topic for topic, move in self.moves.items()}
+        for node in reversed(nodes):
+            if node.delay_ms or node in self.holding:
+                self.holding.update((node, *node.time_parents))
+            if node.has_stream_time:
+                self._require_watermark(self.lineages[node])
+            elif topics.get(node) in self.watermarked:
+                self._require_watermark(self.senders[topics[node]][0])
+        self.watched = self.awaited | self.watermarked
+        """The repartition topics whose readers follow the progress of the writers."""
+        self.merged = {plan for plan in plans if self._is_merged(plan)}
+        """The plans whose input partitions are merged by time."""
+        self.tracked = {plan for plan in plans if plan in self.merged or self._has_time(plan)}
+        """The plans that commit their progress in event time together with their offsets."""
+        followed = set(self.watched)
+        for topic, (lineage, plan) in reversed(self.senders.items()):
+            if topic in followed:  # its progress depends on that of all earlier writers
+                self.tracked.add(plan)
+                followed |= lineage.moves
+        self.needs_polling = bool(self.watched) or any(map(self._waits_for_idle, nodes))
+        """Whether the passing of time, or another process, can release results without any new record."""
+        extracted = set(self.rules)
+        for topic, (lineage, _) in self.senders.items():
+            if not extracted.isdisjoint(lineage.topics):
+                extracted.add(topic)
+        self.replayed = {
+            table: stream
+            for node in nodes
+            if node.meets and node.is_by_row
+            for stream in self.lineages[node].topics & extracted
+            for table in self.lineages[node.parents[1]].topics - self.rules.keys() - self.moves.keys()
+        }
+        """For each table without an event time of its own, a stream with one that looks rows up in it."""
+        self.ranks = {
+            topic: number
+            for plan in plans
+            for number, topic in enumerate(sorted(plan.sources, key=lambda topic: not _is_table(plan, topic)))
+        }
+        """The order of a plan's topics at equal times."""
+
+    def warnings(self) -> Iterator[str]:
+        """Describe the parts of the program whose results can depend on partitions and batches."""
+        for topic, rule in self.rules.items():
+            plan = self.readers[topic]
+            others = [node for node in plan.sources[topic] if getattr(node, "time_rule", None) != rule]
+            if others and any(node.meets or node.kind == "merge" for one in self.plans for node in one.nodes):
+                yield (
+                    f"reads {topic!r} with more than one event time, but can order it by only one, so joins and "
+                    "merges can miss records; write one of the streams to a topic of its own and read that"
+                )
+        for topic in sorted(self.ordered - self.awaited):
+            nodes = self.readers[topic].nodes
+            if any(node.meets and node.is_by_row and topic in self.lineages[node].topics for node in nodes):
+                yield (
+                    f"joins a table after {topic!r} has returned records to the task that read them, so they can "
+                    "see later versions of its rows"
+                )
+
+    def _trace(self, nodes: Sequence[Node]) -> None:
+        topics = {node: topic for plan in self.plans for topic, some in plan.sources.items() for node in some}
+        plans = {node: plan for plan in self.plans for node in plan.nodes}
+        outputs: dict[Node, Lineage] = {}
+        for node in nodes:
+            if isinstance(node, SourceNode) and node.time_rule is not None:
+                self.rules.setdefault(topics[node], node.time_rule)
+        for node in nodes:
+            topic = topics.get(node)
+            if topic is None:
+                lineage = _combined([outputs[parent] for parent in node.time_parents])
+            elif isinstance(node, SourceNode):
+                lineage = Lineage(
+                    frozenset({topic}),
+                    is_mixed=node.drives_time,
+                    is_foreign=node.time_rule != self.rules.get(topic),
+                    drivers=frozenset({topic} if node.drives_time else ()),
+                    is_driven=node.drives_time,
+                )
+            else:
+                self.senders[topic] = outputs[node.parents[0]], plans[node.parents[0]]
+                own, sender = frozenset({topic}), outputs[node.parents[0]]
+                held = own if sender.is_driven and (sender.delay_ms or sender.held) else frozenset()
+                lineage = Lineage(own, own, is_mixed=True, drivers=own, is_driven=sender.is_driven, held=held)
+            self.lineages[node] = lineage
+            outputs[node] = lineage._replace(
+                delay_ms=lineage.delay_ms + node.delay_ms,
+                is_mixed=lineage.is_mixed or (node.meets and node.delay_ms > 0),
+                is_retimed=lineage.is_retimed or node.kind in (PROCESS, EVERY, CLOCK),
+                is_foreign=lineage.is_foreign or node.kind in (EVERY, CLOCK),
+            )
+
+    def _require_watermark(self, lineage: Lineage) -> None:
+        if lineage.has_watermark:
+            self.watermarked |= lineage.moves
+
+    def _is_on_cycle(self, topic: str) -> bool:
+        seen: set[Subtopology] = set()
+        pending = [self.readers[topic]]
+        while pending:
+            plan = pending.pop()
+            if plan not in seen:
+                seen.add(plan)
+                pending += [self.readers[written] for written in plan.sends.values()]
+        return self.senders[topic][1] in seen
+
+    def _is_merged(self, plan: Subtopology) -> bool:
+        topics = {*plan.sources, *plan.sends.values()}
+        return len(plan.sources) > 1 or not topics.isdisjoint(self.ordered | self.watermarked)
+
+    def _has_time(self, plan: Subtopology) -> bool:
+        return any(node.kind in (PROCESS, EVERY) or self._waits_for_idle(node) for node in plan.nodes)
+
+    def _waits_for_idle(self, node: Node) -> bool:
+        return node.idle_ms is not None or (node.has_stream_time and self.lineages[node].has_watermark)
+
+
+def _combined(lineages: Iterable[Lineage]) -> Lineage:
+    first, *others = lineages
+    for other in others:
+        topics = first.topics | other.topics
+        first = Lineage(
+            topics,
+            first.moves | other.moves,
+            max(first.delay_ms, other.delay_ms),
+            first.is_mixed or other.is_mixed or len(topics) > 1,
+            first.is_retimed or other.is_retimed,
+            first.is_foreign or other.is_foreign,
+            first.drivers | other.drivers,
+            first.is_driven or other.is_driven,
+            _held(first, topics) | _held(other, topics),
+        )
+    return first
+
+
+def _held(lineage: Lineage, topics: frozenset[str]) -> frozenset[str]:
+    """Return the topics of one input that a step with more `topics` must not skip."""
+    is_held = lineage.is_driven and lineage.delay_ms > 0 and lineage.topics != topics
+    return lineage.topics if is_held else lineage.held
+
+
+def _is_table(plan: Subtopology, topic: str) -> bool:
+    """Return whether a topic feeds a table. At equal times, a table's update precedes a stream's lookup."""
+    reached = set(plan.sources[topic])
+    for node in plan.nodes:
+        if reached.intersection(node.parents):
+            if node.is_table:
+                return True
+            if node.is_by_row and len(node.parents) == 1:  # the table may be built from transformed records
+                reached.add(node)
+    return False

@@ -1,0 +1,291 @@
+"""The aggregates of one step, and the operations on their combined states and partials.
+
+Operations on many groups take partials as columns, with one column for each aggregate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.client.foreign_types import encode_hook
+from streamlog.errors import ConfigError
+from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.formats import Bytes, Format, json_column, numbers_format
+from streamlog.streams.steps.aggregates.base import Aggregate
+from streamlog.streams.steps.aggregates.functions import (
+    _Average,
+    _Collect,
+    _Count,
+    _CountDistinct,
+    _Fold,
+    _Min,
+    _Reduce,
+    _Sum,
+)
+from streamlog.streams.steps.aggregates.members import Members, OfMembers
+
+Columns = list[list[Any]]
+_NAMES: Final = (
+    *("count", "sum_", "min_", "max_", "average", "first", "last", "collect", "reduce", "aggregate_with"),
+    "count_distinct",
+)
+
+
+def _check_aggregates(one: object, named: Mapping[str, object]) -> None:
+    for given in [*([] if one is None else [one]), *named.values()]:
+        if not isinstance(given, Aggregate):
+            name = getattr(given, "__name__", "")
+            hint = (
+                f"did you mean {name}(...)?" if name in _NAMES else "expected count(), sum_(col.field), ..."
+            )
+            raise ConfigError(
+                f"{given!r:.80} is not an aggregate; {hint}",
+                option="aggregate",
+                value=repr(given)[:80],
+                allowed=", ".join(_NAMES),
+            )
+    if (one is None) == (not named):
+        raise ConfigError(
+            "aggregate takes one aggregate, or several by name: aggregate('store', n=count(), ms=sum_(col.ms))",
+            option="aggregate",
+            value=repr(one),
+            allowed="one positional aggregate, or named ones",
+        )
+
+
+class Aggregates:
+    """The aggregates of one step: a single one, or several named ones.
+
+    With several, each partial and each state is a row with one element for each of them.
+    """
+
+    def __init__(
+        self,
+        one: Aggregate | None,
+        named: Mapping[str, Aggregate],
+        format: Format | None = None,
+        *,
+        is_table: bool = False,
+        allows_members: bool = False,
+        emits_states: bool = False,
+    ) -> None:
+        """Check the aggregates, or raise ConfigError.
+
+        `format` is that of the input values. `is_table` tells whether rows can be retracted, and
+        `allows_members` whether the store can hold the members of groups. With `emits_states`, the output
+        values are the states themselves, from which the caller computes `result_columns`.
+
+        Whole values of a declared type keep that type, except in `collect` and in a named `first` or `last`,
+        whose results hold dicts.
+        """
+        _check_aggregates(one, named)
+        if allows_members:
+            one = None if one is None else one.with_members(is_table)
+            named = {name: part.with_members(is_table) for name, part in named.items()}
+        self._one, self._emits_states = one, emits_states
+        self._names = tuple(named)
+        self.parts: Final = (one,) if one is not None else tuple(named.values())
+        for part in self.parts:
+            if is_table and not part.can_retract:
+                Aggregate.remove(part, None, None)
+        self.is_single: Final = one is not None
+        """Whether partials and states are those of one aggregate instead of rows."""
+        self.columns: Final = [part.argument for part in self.parts if part.argument is not None]
+        """The arguments to compute for each row, in the order in which `gathered` takes them."""
+        self.is_plain: Final = one is not None and type(one).result is Aggregate.result
+        """Whether the state is also the result."""
+        self.is_ordered: Final = any(part.holds and not isinstance(part, _Min) for part in self.parts)
+        """Whether repartitioning has to keep the records in order."""
+        self.commutes: Final = all(part.commutes for part in self.parts)
+        """Whether partials can be combined in any order."""
+        self.counts_only: Final = all(type(part) is _Count for part in self.parts)
+        self.has_members: Final = any(isinstance(part, OfMembers) for part in self.parts)
+        self.is_associative: Final = not any(type(part) is _Reduce for part in self.parts)
+        """Whether states can be merged in any grouping. The function of `reduce` does not promise that."""
+        self.has_lists: Final = any(part.holds == 2 for part in self.parts)
+        """Whether a state can grow with the number of records, which makes each `join` expensive."""
+        self.input_format: Final = format
+        typed = [
+            part
+            for part in self.parts
+            if format is not None
+            and format.is_typed
+            and part.holds
+            and part.argument is not None
+            and part.argument.is_whole
+            and not isinstance(part, (OfMembers, _CountDistinct))
+        ]
+        self.state_format: Final = format if one in typed and type(one) not in (_Collect, _Fold) else None
+        """The input's format, if the state is a value of its declared type."""
+        self.sent_typed = {part for part in typed if self.state_format or isinstance(part, _Reduce)}
+        """The aggregates whose values are repartitioned in the input's format."""
+        self._as_dicts = {
+            part for part in typed if part not in self.sent_typed and not isinstance(part, _Min)
+        }
+        self._is_numeric = all(type(part) in (_Count, _Sum, _Average) for part in self.parts)
+        self._row: Any = tuple if self._is_numeric else list
+        """The type of rows. Tuples are cheaper, but only the format for numbers stores them as plain JSON."""
+        self._to_dicts = _dict_maker(self._names)
+
+    def __repr__(self) -> str:
+        if self._one is not None:
+            return repr(self._one)
+        return ", ".join(f"{name}={part}" for name, part in zip(self._names, self.parts, strict=True))
+
+    # -- partials ---------------------------------------------------------------------------------------------
+
+    def gathered(self, groups: list[int], count: int, columns: Sequence[Sequence[Any]]) -> Columns:
+        """Return the partials of `count` groups, given each row's group and the columns of arguments."""
+        rest, partials = iter(columns), []
+        for part in self.parts:
+            column = groups if part.argument is None else next(rest)
+            if part in self._as_dicts:
+                column = [msgspec.to_builtins(value, enc_hook=encode_hook) for value in column]
+            partials.append(part.gather_all(groups, count, column))
+        return partials
+
+    def each_alone(self, count: int, columns: Sequence[Sequence[Any]]) -> list[Any]:
+        """Return the partial of each of `count` rows on its own, or None for a row that adds nothing."""
+        if self.counts_only:
+            return [1 if self.is_single else (1,) * len(self.parts)] * count
+        return self.as_rows(self.gathered(list(range(count)), count, columns))
+
+    def combined(self, groups: list[int], count: int, partials: Columns) -> Columns:
+        """Return the partials of `count` groups, given partials and the group of each."""
+        return [part.combine_all(groups, count, one) for part, one in zip(self.parts, partials, strict=True)]
+
+    def all_combined(self, partials: list[Any]) -> Any:
+        """Combine one or more partials of one key."""
+        return self.as_rows(self.combined([0] * len(partials), 1, self.as_columns(partials)))[0]
+
+    def as_rows(self, partials: Columns) -> list[Any]:
+        """Return the partial of each group, or None if none of its aggregates has one."""
+        if self.is_single:
+            return partials[0]
+        rows = list(zip(*partials, strict=True))
+        if all(map(has_none, partials)):
+            return [None if all(one is None for one in row) else row for row in rows]
+        return rows
+
+    def as_columns(self, rows: list[Any]) -> Columns:
+        """Split states or partials into one column for each aggregate."""
+        if self.is_single:
+            return [rows]
+        if has_none(rows):
+            nothing = (None,) * len(self.parts)
+            rows = [nothing if row is None else row for row in rows]
+        flat, width = list(chain.from_iterable(rows)), len(self.parts)
+        return [flat[number::width] for number in range(width)]
+
+    # -- states -----------------------------------------------------------------------------------------------
+
+    def store_format(self, json: Format) -> Format:
+        """Return the format of the states in the changelog. `json` is the untyped JSON format."""
+        return numbers_format(json) if self._is_numeric else (self.state_format or json).exact
+
+    def encoded_results(self, states: list[Any]) -> Bytes | None:
+        """Return states that are also results as JSON, or None if they must be encoded by the sink."""
+        if not self.is_plain:
+            return None
+        try:
+            if self.state_format is not None:
+                return self.state_format.encode(states)
+            return [
+                None if state is None else one for state, one in zip(states, json_column(states), strict=True)
+            ]
+        except (TypeError, ValueError):  # this is an error only if the result is written to a topic
+            return None
+
+    def updated(
+        self,
+        states: list[Any],
+        added: Columns,
+        removed: Columns | None = None,
+        members: Members | None = None,
+    ) -> list[Any]:
+        """Return the next state of each group.
+
+        Args:
+            states: The current states.
+            added: The partials to add.
+            removed: The partials to retract afterwards.
+            members: The members of the groups, if `has_members` is true.
+        """
+        columns = []
+        for number, (part, column) in enumerate(zip(self.parts, self.as_columns(states), strict=True)):
+            olds = None if removed is None else removed[number]
+            if isinstance(part, OfMembers):
+                assert members is not None
+                column = part.updated(members, number, column, added[number], olds)
+            else:
+                column = part.join_all(column, added[number])
+                if olds is not None:
+                    pairs = zip(column, olds, strict=True)
+                    column = [state if old is None else part.remove(state, old) for state, old in pairs]
+            columns.append(column)
+        if self.is_single:
+            return columns[0]
+        rows = zip(*columns, strict=True)
+        return list(rows if self._is_numeric else map(list, rows))
+
+    def join_one(self, state: Any, partial: Any) -> Any:
+        """Return the state after a partial, which is not None."""
+        if self._one is not None:
+            return self._one.join(state, partial)
+        before = state or (None,) * len(self.parts)
+        return self._row(
+            [
+                old if new is None else part.join(old, new)
+                for part, old, new in zip(self.parts, before, partial, strict=True)
+            ]
+        )
+
+    def merge(self, state: Any, later: Any) -> Any:
+        """Combine two states."""
+        if self._one is not None:
+            return self._one.merge(state, later)
+        return self._row(
+            old if new is None else new if old is None else part.merge(old, new)
+            for part, old, new in zip(self.parts, state, later, strict=True)
+        )
+
+    def results(self, states: list[Any]) -> list[Any]:
+        """Return the output value for each state. None stays None."""
+        if self._emits_states:
+            return states
+        if self._one is not None:
+            return self._one.results(states)
+        rows: list[Any] = states
+        if any(
+            type(part).result is not Aggregate.result or part.of_nothing is not None for part in self.parts
+        ):
+            rows = list(zip(*self.result_columns(states), strict=True))
+        if has_none(states):
+            return [
+                None if state is None else dict(zip(self._names, row, strict=True))
+                for state, row in zip(states, rows, strict=True)
+            ]
+        return self._to_dicts(rows)
+
+    def result_columns(self, states: list[Any]) -> Columns:
+        """Return the results of each aggregate. A state of None is treated like one without values."""
+        columns = [part.results(one) for part, one in zip(self.parts, self.as_columns(states), strict=True)]
+        return [
+            column if part.of_nothing is None else [part.of_nothing if one is None else one for one in column]
+            for part, column in zip(self.parts, columns, strict=True)
+        ]
+
+
+def _dict_maker(names: Sequence[str]) -> Callable[[list[Any]], list[Any]]:
+    """Compile a loop that converts rows to dicts. It is three times as fast as calling `zip` for each row."""
+    if not names:
+        return list
+    keys = {f"n{number}": name for number, name in enumerate(names)}
+    items = ", ".join(f"n{number}: v{number}" for number in range(len(names)))
+    values = ", ".join(f"v{number}" for number in range(len(names)))
+    loop: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [{{{items}}} for {values}, in rows]", keys)
+    return loop

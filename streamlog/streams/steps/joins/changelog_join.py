@@ -1,0 +1,132 @@
+"""Joins whose result is a table: those of tables by any key, and outer joins of streams without a time limit.
+
+Any number of rows on each side can have the same join key. A result's key consists of the join key and the IDs
+of its two rows. An outer join emits a row with None for the other side while it has no match, and deletes that
+result when a match arrives.
+
+A batch's left changes are joined with the old right rows, and then its right changes with the new left rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from itertools import compress
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cancellation import check_cancelled
+from streamlog.streams.rows.topology import Node
+from streamlog.streams.steps.group_rows import Changes, GroupInput, GroupRow, GroupRowsStep
+from streamlog.streams.steps.joins.table_join import ValueJoiner
+from streamlog.streams.steps.key_by import composite_key
+from streamlog.streams.steps.keyed_state import Updates, add_step
+
+if TYPE_CHECKING:
+    from streamlog.streams.tasks.task import Task
+
+PAIRS_MAX: Final = 10_000
+"""The number of pairs whose condition is tested at a time."""
+Pair = tuple[Any, Any]
+"""The left and the right row of a result. One of them is None for an unmatched row."""
+
+
+class ChangesJoin(GroupRowsStep):
+    """The operator of one join in one task."""
+
+    def __init__(
+        self,
+        task: Task,
+        node: Node,
+        inputs: Sequence[GroupInput],
+        joiner: ValueJoiner,
+        condition: ValueJoiner | None,
+        emits_unmatched: tuple[bool, bool],
+    ) -> None:
+        super().__init__(task, node, inputs)
+        self._joiner, self._condition, self._emits_unmatched = joiner, condition, emits_unmatched
+        self._results: dict[bytes, list[Pair | None]] = {}
+        """The rows of each changed result, before and after the batch."""
+
+    def apply(self, *inputs: Any) -> Updates:
+        for side, rows in enumerate(inputs):
+            if rows is not None:
+                changes, recounted = self.changes(side, rows), Changes()
+                for group, changed in changes.items():
+                    if group in self.groups[1 - side] or self._emits_unmatched[side]:
+                        self._join(side, group, list(changed.values()), recounted)
+                self.write(side, changes)
+                self.write(1 - side, recounted)
+        results, self._results = self._results, {}
+        olds, afters = (self._joined([pairs[at] for pairs in results.values()]) for at in (0, 1))
+        is_changed = [old != new for old, new in zip(olds, afters, strict=True)]
+        return Updates(*(list(compress(column, is_changed)) for column in (results, olds, afters)))
+
+    def _join(self, side: int, group: bytes, changed: list[GroupRow], recounted: Changes) -> None:
+        """Join the changed rows of one group with the other side. Note whose number of matches has changed."""
+        others = self.members(1 - side, group)
+        counts = [other.matches for other in others]
+        olds = [member.old for member in changed if member.old is not None]
+        afters = [member for member in changed if member.row is not None]
+        for members, sign in ((olds, -1), (afters, 1)):
+            for member, other in self._matches(side, members, others):
+                self._change(side, group, member, other, sign)
+                other.matches += sign
+                member.matches += sign > 0
+            for member in members if self._emits_unmatched[side] else ():
+                if not member.matches:
+                    self._change(side, group, member, None, sign)
+        for other, count in zip(others, counts, strict=True) if self._emits_unmatched[1 - side] else ():
+            other.matches = max(0, other.matches)  # a row that it matched may have expired and returned
+            if other.matches != count:
+                recounted.setdefault(group, {})[other.id] = other
+                if not count or not other.matches:
+                    self._change(1 - side, group, other, None, 1 if count else -1)
+
+    def _matches(
+        self, side: int, members: list[GroupRow], others: list[GroupRow]
+    ) -> list[tuple[GroupRow, GroupRow]]:
+        found: list[tuple[GroupRow, GroupRow]] = []
+        step = max(1, PAIRS_MAX // max(1, len(others)))
+        for start in range(0, len(members) if others else 0, step):
+            check_cancelled()
+            pairs = [(member, other) for member in members[start : start + step] for other in others]
+            if self._condition is None:
+                found += pairs
+            else:
+                lefts, rights = ([pair[at].row for pair in pairs] for at in (side, 1 - side))
+                found += compress(pairs, self._condition.of(lefts, rights))
+        return found
+
+    def _change(self, side: int, group: bytes, member: GroupRow, other: GroupRow | None, sign: int) -> None:
+        """Add the result for a row and its match, or retract it if `sign` is negative."""
+        # The prefix distinguishes an empty ID from a missing row.
+        ids = b"=" + member.id, b"" if other is None else b"=" + other.id
+        rows = member.row, None if other is None else other.row
+        if side:
+            ids, rows = ids[::-1], rows[::-1]
+        known = self._results.setdefault(composite_key(group, *ids), [rows if sign < 0 else None, None])
+        known[1] = None if sign < 0 else rows
+
+    def _joined(self, pairs: list[Pair | None]) -> list[Any]:
+        present = [pair for pair in pairs if pair is not None]
+        results = iter(self._joiner.of([pair[0] for pair in present], [pair[1] for pair in present]))
+        return [None if pair is None else next(results) for pair in pairs]
+
+
+def join_changes(
+    inputs: Sequence[GroupInput],
+    joiner: ValueJoiner,
+    condition: ValueJoiner | None,
+    emits_unmatched: tuple[bool, bool],
+    store: str,
+    detail: str,
+) -> Node:
+    """Add a join of two inputs that are grouped by their join keys to the topology."""
+    return add_step(
+        "join",
+        [one.rows for one in inputs],
+        lambda task, node: ChangesJoin(task, node, inputs, joiner, condition, emits_unmatched),
+        store=store,
+        detail=detail,
+        lifetimes=[one.lifetime for one in inputs],
+        is_table=True,
+    )

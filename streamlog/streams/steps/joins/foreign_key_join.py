@@ -1,0 +1,310 @@
+"""Foreign-key joins, which join each row of the left table with the right row that its value refers to.
+
+    left: order 7 -> {owner: "ann"}      right: ann -> {country: "FI"}      result: order 7 -> (order, ann)
+
+    left --subscribe--> | repartition by foreign key | --match--> | repartition by key | --resolve--> result
+
+Each left row is stored as a subscription in the partition of its right row, so that a change of the right row
+updates all left rows that refer to it. When a foreign key changes, the old and the new partition may respond
+in any order. Each response therefore carries the version of the left row, and outdated responses are dropped.
+
+A left join includes rows whose foreign key is None. They are sent without a key, and any partition responds.
+A result has the later timestamp of its two rows.
+
+Sources: KIP-213, which compares hashes instead of versions; KIP-962.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.formats import UNNAMED, Bytes, Format, written_key
+from streamlog.streams.rows.topology import (
+    EACH,
+    OLDS,
+    VALUES,
+    Node,
+    Operate,
+    RepartitionNode,
+    StoreSpec,
+    plain_name,
+)
+from streamlog.streams.steps.evaluation import all_computed
+from streamlog.streams.steps.joins.as_of import AsOf
+from streamlog.streams.steps.joins.table_join import SIDES, Joiner, checked_joiner
+from streamlog.streams.steps.materialize import materialized
+from streamlog.streams.tasks.task import OutputRecords
+
+if TYPE_CHECKING:
+    from streamlog.streams.table import Table
+    from streamlog.streams.tasks.task import Task
+
+Output = list[tuple["bytes | None", Any, int, int]]
+"""The key, value, timestamp and position in the batch of each row."""
+_encode: Final = msgspec.msgpack.Encoder().encode
+_decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
+
+
+def join_foreign(
+    left: Table[Any, Any],
+    word: str,
+    right: Table[Any, Any],
+    function: object,
+    on: object,
+    value: object,
+    store: str | None = None,
+) -> Table[Any, Any]:
+    """Add a foreign-key `join` or `left_join` to the topology.
+
+    `word` is the method's name, and `store` is the prefix for the names of the join's stores and topics.
+    """
+    joiner, foreign_key, right = checked_joiner(function, word), ColumnFunction(on, "on"), materialized(right)
+    program = left.program
+    format = (left.value_format or program.format(UNNAMED, "value")).exact
+    output_format = program.format(value or UNNAMED, "value")
+    result_format = output_format.exact
+    name = store or plain_name(f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}")
+
+    def spec(part: str) -> StoreSpec:
+        return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), left.key_format)
+
+    subscribe = Node(
+        "subscribe",
+        [left.node],
+        lambda task: SubscriptionSender(task, subscribe, foreign_key, not SIDES[word][1]),
+        detail=foreign_key,
+        asks=[VALUES, OLDS, EACH],
+        store=spec("versions"),
+    )
+    requests = _repartition(program.add(subscribe), f"{name}-there", format)
+    match = Node(
+        word,
+        [program.add(requests), right.node],
+        lambda task: SubscriptionJoin(
+            task, match, AsOf(right, task, with_timestamps=True), joiner, SIDES[word][1], format
+        ),
+        detail=getattr(joiner, "__name__", joiner),
+        asks=[VALUES, OLDS, EACH],
+        store=spec("subscriptions"),
+        meets=True,
+    )
+    responses = _repartition(program.add(match), f"{name}-back", result_format)
+    resolve = Node(
+        "resolve",
+        [program.add(responses)],
+        lambda task: ResponseResolver(task, resolve, result_format),
+        asks=[VALUES],
+        store=spec("result"),
+        is_table=True,
+    )
+
+    def results(states: list[Any]) -> list[Any]:
+        return [None if state is None else result_format.decode([state[1]])[0] for state in states]
+
+    program.results[f"{name}-result"] = results
+    return program.table(program.add(resolve), left.key_format, output_format, results=results)
+
+
+class SubscriptionSender:
+    """The operator that subscribes each left row to its foreign key and cancels its previous subscription.
+
+    It stores the version of each left row, and emits (key, version, left value, whether to respond).
+    """
+
+    def __init__(self, task: Task, node: Node, foreign_key: ColumnFunction, is_left_join: bool) -> None:
+        assert node.store is not None
+        self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join
+        self._versions = task.store(node.store)
+
+    def __call__(self, rows: RowBatch) -> RowBatch | None:
+        output: Output = []
+        new_keys, old_keys = self._foreign_keys(rows, rows.shown), self._foreign_keys(rows, rows.olds or [])
+        versions: dict[Any, int] = {}
+        for key, value, timestamp, position, new, old in zip(
+            rows.keys, rows.shown, rows.timestamps, rows.order, new_keys, old_keys, strict=True
+        ):
+            version = versions[key] = versions.get(key, self._versions.entries.get(key) or 0) + 1
+            is_keyless = self._is_left_join and new is None and (value is not None or old is None)
+            if old is not None and old != new:
+                output.append(
+                    (old, (key, version, None, new is None and not is_keyless), timestamp, position)
+                )
+            if new is not None or is_keyless:
+                output.append((new, (key, version, value, True), timestamp, position))
+        self._versions.put(None, list(versions), list(versions.values()), max(rows.timestamps))
+        return _rows(output)
+
+    def _foreign_keys(self, rows: RowBatch, values: list[Any]) -> list[bytes | None]:
+        """Return the encoded foreign key of each value, or None if it has none or was skipped."""
+        indexes: list[Any] = list(range(len(values)))  # used as keys, to identify the rows that remain
+        present = RowBatch(indexes, values, None, rows.timestamps, rows.order).where(
+            [value is not None for value in values]
+        )
+        found: list[bytes | None] = [None] * len(values)
+        if len(present):
+            (results,), remaining = all_computed(self._task, [self._foreign_key], present, self._node)
+            valid: list[Any] = remaining.keys
+            for index, result in zip(valid, results, strict=True):
+                found[index] = None if result is None else written_key(result)
+        return found
+
+
+class SubscriptionJoin:
+    """The operator that joins subscriptions with the right table, and emits (version, result).
+
+    It stores [version, left value, timestamp] under [foreign key, key]. Subscriptions that were written by
+    earlier releases have no timestamp.
+    """
+
+    def __init__(
+        self, task: Task, node: Node, right: AsOf, joiner: Joiner, needs_right: bool, format: Format
+    ) -> None:
+        assert node.store is not None
+        self._task, self._node, self._right, self._joiner = task, node, right, joiner
+        self._needs_right, self._format = needs_right, format
+        self._store_name, self._store = node.store.name, task.store(node.store)
+        self._subscribers: dict[bytes, dict[bytes, None]] = {}
+        """The store's keys, by foreign key."""
+        self._indexed_offset = -1
+        self._output: Output = []
+        self._changed: dict[bytes, Any] = {}
+
+    def __call__(self, requests: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
+        self._index_restored()
+        events: list[tuple[int, bool, Any, Any, int]] = []
+        for is_request, rows in ((False, changes), (True, requests)):
+            if rows is not None and len(rows):
+                kinds = [is_request] * len(rows)
+                events += zip(rows.order, kinds, rows.keys, rows.shown, rows.timestamps, strict=True)
+        self._output, self._changed = [], {}
+        for position, is_request, foreign_key, value, timestamp in sorted(events, key=lambda one: one[0]):
+            if is_request:
+                self._on_request(foreign_key, value, changes, timestamp, position)
+            else:
+                self._on_right_change(foreign_key, value, timestamp, position)
+        if self._changed:
+            newest_ms = max(event[4] for event in events)
+            self._store.put(None, list(self._changed), list(self._changed.values()), newest_ms)
+        return _rows(self._output)
+
+    def _index_restored(self) -> None:
+        """Rebuild the index if the store has been restored, which can happen again after a rebalance."""
+        restored_offset = self._task.folds[self._store_name].until_offset
+        if restored_offset != self._indexed_offset:
+            self._indexed_offset, self._subscribers = restored_offset, {}
+            for stored_key, _ in self._store.entries.items():
+                self._subscribers.setdefault(_decode(stored_key)[0], {})[stored_key] = None
+
+    def _on_request(
+        self, foreign_key: bytes | None, request: Any, changes: RowBatch | None, timestamp: int, position: int
+    ) -> None:
+        key, version, left, responds = request
+        if foreign_key is None:
+            self._respond(key, version, left, None, timestamp, position)
+            return
+        stored_key = _encode([foreign_key, key])
+        subscribers = self._subscribers.setdefault(foreign_key, {})
+        if left is None:
+            self._changed[stored_key] = None
+            subscribers.pop(stored_key, None)
+            if not subscribers:
+                del self._subscribers[foreign_key]
+        else:
+            self._changed[stored_key] = [version, self._format.encode([left])[0], timestamp]
+            subscribers[stored_key] = None
+        if responds:
+            (right,) = self._right.values([foreign_key], [position], changes)
+            if right is not None:
+                timestamp = max(timestamp, *self._right.timestamps([foreign_key], [position], changes))
+            self._respond(key, version, left, right, timestamp, position)
+
+    def _on_right_change(self, foreign_key: bytes, right: Any, timestamp: int, position: int) -> None:
+        for stored_key in self._subscribers.get(foreign_key, ()):
+            version, encoded, *left_ms = self._changed.get(stored_key) or self._store.entries.get(stored_key)
+            (left,) = self._format.decode([encoded])
+            self._respond(_decode(stored_key)[1], version, left, right, max([timestamp, *left_ms]), position)
+
+    def _respond(self, key: Any, version: int, left: Any, right: Any, timestamp: int, position: int) -> None:
+        result = None
+        if left is not None and (right is not None or not self._needs_right):
+            try:
+                result = self._joiner(left, right)
+            except Exception as error:
+                self._task.judge(position, error, self._node)
+                return
+        self._output.append((key, (version, result), timestamp, position))
+
+
+class ResponseResolver:
+    """The operator that turns responses into the result table, dropping those about outdated left rows.
+
+    It stores [version, result], even if the result is None, because an outdated response may still arrive.
+    """
+
+    def __init__(self, task: Task, node: Node, format: Format) -> None:
+        assert node.store is not None
+        self._store, self._format = task.store(node.store), format
+
+    def __call__(self, rows: RowBatch) -> RowBatch | None:
+        changed: dict[Any, Any] = {}
+        changed_ms: dict[Any, int] = {}
+        updates = []
+        for key, (version, result), timestamp, position in zip(
+            rows.keys, rows.shown, rows.timestamps, rows.order, strict=True
+        ):
+            before = changed[key] if key in changed else self._store.entries.get(key)
+            if before is not None and version < before[0]:
+                continue
+            old = None if before is None else self._format.decode([before[1]])[0]
+            changed[key], changed_ms[key] = [version, self._format.encode([result])[0]], timestamp
+            if old is not None or result is not None:
+                updates.append((key, result, timestamp, position, old))
+        if changed:
+            self._store.put(None, list(changed), list(changed.values()), list(changed_ms.values()))
+        if not updates:
+            return None
+        keys, values, timestamps, order, olds = (list(column) for column in zip(*updates, strict=True))
+        return RowBatch(keys, values, None, timestamps, order, olds)
+
+
+def _rows(output: Output) -> RowBatch | None:
+    if not output:
+        return None
+    keys, values, timestamps, order = (list(column) for column in zip(*output, strict=True))
+    return RowBatch(keys, values, None, timestamps, order)
+
+
+def _repartition(parent: Node, name: str, format: Format) -> RepartitionNode:
+    """Return a node that repartitions requests or responses.
+
+    Both are tuples, and the element at half their length is a table value that is encoded with `format`.
+    """
+
+    def send(task: Task, topic: str) -> Operate:
+        def write(rows: RowBatch) -> None:
+            values: Bytes = []
+            for message in rows.shown:
+                index = len(message) // 2
+                (encoded,) = format.encode([message[index]])
+                values.append(_encode([*message[:index], encoded, *message[index + 1 :]]))
+            task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps))
+
+        return write
+
+    def receive(task: Task) -> Operate:
+        def read(rows: RowBatch) -> RowBatch:
+            values = []
+            for encoded in rows.encoded or []:
+                message = _decode(encoded or b"")
+                index = len(message) // 2
+                message[index] = format.decode([message[index]])[0]
+                values.append(tuple(message))
+            return rows.with_values(values)
+
+        return read
+
+    return RepartitionNode(parent, name, send=send, receive=receive)

@@ -1,0 +1,281 @@
+"""Stream-table and table-table joins.
+
+    stream  --A-------B--------C-->     Only stream records produce output. Each sees the table as it was at
+    table   -----a-------null----->     its position: (A, None), (B, a), (C, None) in a left join.
+
+In a table-table join, a change on either side updates or deletes the joined row. The update has the later
+timestamp of the two rows, and the headers of the change.
+
+If one input record both changes a table and is joined with it, the change is applied first.
+
+Source: Kafka KStreamKTableJoinProcessor, KTableKTableInnerJoin.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import compress, starmap
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.errors import ConfigError
+from streamlog.streams.rows.async_calls import blocking
+from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.expressions import Expression
+from streamlog.streams.rows.signatures import check_signature
+from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.steps.evaluation import filled, kept
+from streamlog.streams.steps.joins.as_of import AsOf
+from streamlog.streams.steps.materialize import materialized
+from streamlog.streams.steps.repartition import settled
+
+if TYPE_CHECKING:
+    from streamlog.streams.stream import Stream
+    from streamlog.streams.table import Table
+    from streamlog.streams.tasks.task import Task
+
+Joiner = Callable[[Any, Any], Any]
+KeyTest = Callable[[bytes], bool]
+
+_UNMATCHED_RIGHT: Final = b"\xff"
+"""The suffix that keeps the result of a right row apart from that of a left row with the same key."""
+SIDES: Final = {"join": (True, True), "left_join": (True, False), "outer_join": (False, False)}
+"""For each kind of join, whether a result requires a left value and whether it requires a right value."""
+
+
+def pair(left: Any, right: Any) -> tuple[Any, Any]:
+    """Return both values. This is the default joiner."""
+    return left, right
+
+
+def checked_joiner(function: object, word: str) -> Joiner:
+    """Return the joiner for a user's argument. Raises ConfigError unless it is a function of two values."""
+    if function is None:
+        return pair
+    if isinstance(function, (Expression, str)) or not callable(function):
+        by = function if isinstance(function, Expression) else "col.field"
+        raise ConfigError(
+            f"invalid joiner in {word}(..., {function!r:.80}): expected a function of both values, such as "
+            f"lambda click, user: ... Records are joined by key. To join by a field, use "
+            f"rekey({by}).{word}(...), or {word}(..., key={by}) with app.global_table(topic)",
+            option=word,
+            value=repr(function)[:80],
+            allowed="a function of two values",
+        )
+    check_signature(function, word, ["left", "right"])
+    joiner: Joiner = blocking(function)
+    return joiner
+
+
+class ValueJoiner:
+    """A function of a left and a right value that is applied to whole columns of pairs."""
+
+    def __init__(
+        self, function: Joiner, loop: Callable[[list[Any], list[Any]], list[Any]] | None = None
+    ) -> None:
+        """Wrap a function. `loop` does the same for two columns, faster, and is safe to evaluate twice."""
+        self._function, self._loop = function, loop
+
+    def __repr__(self) -> str:
+        return str(getattr(self._function, "__name__", self._function))
+
+    def of(self, lefts: list[Any], rights: list[Any]) -> list[Any]:
+        """Return the result for each pair. Exceptions propagate."""
+        return list(map(self._function, lefts, rights)) if self._loop is None else self._loop(lefts, rights)
+
+    def results(
+        self, task: Task, rows: RowBatch, others: list[Any], step: object
+    ) -> tuple[list[Any], set[int]]:
+        """Return the result for each row and its right value, and the indexes of those that were skipped."""
+        failed: set[int] = set()
+        if self._loop is not None:
+            with suppress(Exception):  # the loop below finds the pair that failed
+                return self._loop(rows.shown, others), failed
+
+        def fill(results: list[Any], pairs: Iterator[Any]) -> None:
+            results.extend(starmap(self._function, pairs))
+
+        return filled(task, fill, zip(rows.shown, others, strict=True), rows, step, failed), failed
+
+    def applied(self, task: Task, rows: RowBatch, others: list[Any], step: object) -> RowBatch:
+        """Return the rows with each value replaced by its result, except the skipped ones."""
+        results, failed = self.results(task, rows, others, step)
+        (results,), rows = kept([results], rows, failed)
+        return rows.with_values(results)
+
+
+def checked_condition(where: object) -> ValueJoiner | None:
+    """Return the condition for a user's argument. Raises ConfigError unless it is a function of two values."""
+    if where is None:
+        return None
+    if isinstance(where, Expression) or not callable(where):
+        raise ConfigError(
+            f"invalid where={where!r:.80}: expected a function of both values, such as "
+            "lambda order, payment: payment['amount'] >= order['total']",
+            option="where",
+            value=repr(where)[:80],
+            allowed="a function of two values",
+        )
+    check_signature(where, "where", ["left", "right"])
+    return ValueJoiner(blocking(where))
+
+
+def joined(task: Task, joiner: Joiner, rows: RowBatch, others: list[Any], step: object) -> RowBatch:
+    """Return the rows with each value replaced by `joiner(value, other)`, except the skipped ones."""
+    return ValueJoiner(joiner).applied(task, rows, others, step)
+
+
+def join_table(
+    stream: Stream[Any, Any],
+    word: str,
+    table: Table[Any, Any],
+    joiner: ValueJoiner,
+    value: object,
+    condition: ValueJoiner | None = None,
+) -> Stream[Any, Any]:
+    """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
+    needs_table = SIDES[word][1]
+    stream, table = settled(stream), materialized(table)
+    program = stream.program
+
+    def open(task: Task) -> Operate:
+        as_of = AsOf(table, task)
+
+        def operate(rows: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
+            if rows is None or not len(rows):
+                return None
+            if has_none(rows.shown):
+                rows = rows.where([value is not None for value in rows.shown])
+            others = as_of.values(rows.keys, rows.order, changes)
+            if condition is not None:
+                others = _satisfying(task, condition, rows, others, node)
+            if needs_table and has_none(others):
+                matched = [other is not None for other in others]
+                rows, others = rows.where(matched), [other for other in others if other is not None]
+            return joiner.applied(task, rows, others, node)
+
+        return operate
+
+    node = program.add(
+        Node(
+            word,
+            [stream.node, table.node],
+            open,
+            detail=joiner if condition is None else f"{joiner}, where {condition}",
+            asks=[VALUES, EACH, OLDS],
+            passes=[EACH],
+            meets=True,
+            is_by_row=True,
+        )
+    )
+    format = None if value is None else program.format(value, "value")
+    return program.stream(node, stream.key_format, format)
+
+
+def _satisfying(
+    task: Task, condition: ValueJoiner, rows: RowBatch, others: list[Any], step: object
+) -> list[Any]:
+    """Replace the table's rows that do not satisfy a condition with None."""
+    is_found = [other is not None for other in others]
+    results = iter(condition.results(task, rows.where(is_found), list(compress(others, is_found)), step)[0])
+    return [other if other is not None and next(results) else None for other in others]
+
+
+class TableJoin:
+    """The operator of one table-table join in one task."""
+
+    def __init__(
+        self,
+        task: Task,
+        node: Node,
+        joiner: Joiner,
+        needs: tuple[bool, bool],
+        tables: tuple[AsOf, AsOf],
+        never_matches: KeyTest | None,
+    ) -> None:
+        self._never_matches = never_matches
+        self._task, self._node, self._joiner, self._needs, self._tables = task, node, joiner, needs, tables
+
+    def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
+        updates = []
+        if left is not None and len(left):
+            updates += self._updates(left, right, 0)
+        if right is not None and len(right):
+            updates += self._updates(right, left, 1)
+        if not updates:
+            return None
+        updates.sort(key=lambda update: update[3])
+        keys, values, timestamps, order, olds, headers = (list(one) for one in zip(*updates, strict=True))
+        return RowBatch(
+            keys, values, None, timestamps, order, olds, headers=headers if any(headers) else None
+        )
+
+    def _updates(self, changes: RowBatch, other_changes: RowBatch | None, side: int) -> list[tuple[Any, ...]]:
+        """Join each change of one side with the other side's row as it was at that position."""
+        table, updates, never_matches = self._tables[1 - side], [], self._never_matches
+        for key, old, new, timestamp, position, headers, other, other_ms in zip(
+            changes.keys,
+            changes.olds or [],
+            changes.shown,
+            changes.timestamps,
+            changes.order,
+            changes.headers or [()] * len(changes),
+            table.values(changes.keys, changes.order, other_changes),
+            table.timestamps(changes.keys, changes.order, other_changes),
+            strict=True,
+        ):
+            if never_matches is not None and key is not None and never_matches(key):
+                key, other = key + _UNMATCHED_RIGHT * side, None
+            try:
+                before, after = self._row(old, other, side), self._row(new, other, side)
+            except Exception as error:
+                self._task.judge(position, error, self._node)
+                continue
+            if before is not None or after is not None:
+                updated_ms = timestamp if other is None else max(timestamp, other_ms)
+                updates.append((key, after, updated_ms, position, before, headers))
+        return updates
+
+    def _row(self, one: Any, other: Any, side: int) -> Any:
+        """Return the joined value of two rows, or None if the join has no row for them."""
+        left, right = (other, one) if side else (one, other)
+        if left is None and (self._needs[0] or right is None):
+            return None
+        if right is None and (self._needs[1] or left is None):
+            return None
+        return self._joiner(left, right)
+
+
+def join_tables(
+    left: Table[Any, Any],
+    word: str,
+    right: Table[Any, Any],
+    function: object,
+    value: object,
+    never_matches: KeyTest | None = None,
+) -> Table[Any, Any]:
+    """Add a `join`, `left_join` or `outer_join` of two tables to the topology, as `word` specifies.
+
+    Rows whose key satisfies `never_matches`, such as SQL's NULL, are unmatched even if both tables have that key.
+    """
+    joiner = checked_joiner(function, word)
+    left, right = materialized(left), materialized(right)
+    program = left.program
+
+    def open(task: Task) -> Operate:
+        tables = AsOf(left, task, with_timestamps=True), AsOf(right, task, with_timestamps=True)
+        return TableJoin(task, node, joiner, SIDES[word], tables, never_matches)
+
+    node = program.add(
+        Node(
+            word,
+            [left.node, right.node],
+            open,
+            detail=getattr(joiner, "__name__", joiner),
+            asks=[VALUES, OLDS, EACH],
+            meets=True,
+            is_table=True,
+        )
+    )
+    format = None if value is None else program.format(value, "value")
+    return program.table(node, left.key_format, format)

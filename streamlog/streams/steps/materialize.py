@@ -1,0 +1,93 @@
+"""Materialize a table by storing the latest value of each key."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.formats import UNNAMED
+from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.steps.repartition import settled
+
+if TYPE_CHECKING:
+    from streamlog.streams.stream import Stream
+    from streamlog.streams.table import Table
+    from streamlog.streams.tasks.task import Task
+
+
+def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> Node:
+    """Return a node that stores the latest value of each key and emits the table's changes.
+
+    `is_encoded` tells whether the bytes that rows may arrive with are their values in the store's format.
+    """
+
+    def open(task: Task) -> Operate:
+        store = task.store(spec)
+
+        def operate(rows: RowBatch) -> RowBatch:
+            if has_none(rows.keys):
+                has_key = [key is not None for key in rows.keys]
+                task.faults.drop(has_key.count(False))
+                rows = rows.where(has_key)
+            if not len(rows):
+                return rows
+            keys: list[Any] = rows.keys
+            last = dict(zip(keys, range(len(keys)), strict=True))
+            entries = store.entries
+            if EACH in node.wanted:
+                olds, before = [], {key: entries.get(key) for key in last}
+                for key, value in zip(keys, rows.shown, strict=True):
+                    olds.append(before[key])
+                    before[key] = value
+            if len(last) < len(keys) or EACH in node.wanted:
+                newest = rows.at(list(last.values()))
+            else:
+                newest = rows
+            newest_keys: list[Any] = newest.keys
+            if EACH not in node.wanted:
+                olds, rows = entries.values_of(newest_keys), newest
+            store.put(
+                None, newest_keys, newest.shown, newest.timestamps, newest.encoded if is_encoded else None
+            )
+            return RowBatch(
+                rows.keys, rows.values, rows.encoded, rows.timestamps, rows.order, olds, headers=rows.headers
+            )
+
+        return operate
+
+    node = Node(
+        kind, [parent], open, detail=repr(spec.name), asks=[VALUES], passes=[EACH], store=spec, is_table=True
+    )
+    return node
+
+
+def materialized(table: Table[Any, Any]) -> Table[Any, Any]:
+    """Return the table, backed by a store if it does not have one yet."""
+    if table.node.store is not None and not table.node.store.is_internal:
+        return table
+    return kept_as(table, _default_name(table.node))
+
+
+def kept_as(table: Table[Any, Any], store: str) -> Table[Any, Any]:
+    """Return the table, backed by a new store with this name."""
+    program = table.program
+    format = table.value_format or program.format(UNNAMED, "value")
+    spec = StoreSpec(store, format.exact, table.key_format)
+    node = program.add(kept(table.node, spec, "kept", format.is_named))
+    return program.table(node, table.key_format, format, table.windows)
+
+
+def _default_name(node: Node) -> str:
+    """Name a store after its contents, so that unrelated changes to the program do not rename it."""
+    return plain_name(f"table-of-{node.meaning}")
+
+
+def table_of(stream: Stream[Any, Any], store: str | None, value: object) -> Table[Any, Any]:
+    """Add `stream.to_table()` to the topology."""
+    stream = settled(stream)
+    program = stream.program
+    format = stream.value_format if value is None else program.format(value, "value")
+    format = format or program.format(UNNAMED, "value")
+    spec = StoreSpec(store or _default_name(stream.node), format.exact, stream.key_format)
+    node = program.add(kept(stream.node, spec, "to_table", format is stream.value_format and format.is_named))
+    return program.table(node, stream.key_format, format)

@@ -1,0 +1,77 @@
+"""Repartitioning: sends each record to its key's partition through an internal topic."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.formats import written_format
+from streamlog.streams.rows.topology import THEN, VALUES, Operate, RepartitionNode
+from streamlog.streams.steps.source import decoded, format_for
+from streamlog.streams.tasks.task import OutputRecords
+
+if TYPE_CHECKING:
+    from streamlog.streams.stream import Stream
+    from streamlog.streams.tasks.task import Task
+
+
+def moved(
+    stream: Stream[Any, Any], partitions: int | None = None, name: str | None = None
+) -> Stream[Any, Any]:
+    """Repartition a stream.
+
+    Values are sent in their named format. Without one, they keep their types if a later step reads them, and
+    are otherwise sent as the bytes that a sink would write.
+    """
+    program, own = stream.program, stream.value_format
+    is_named = own is not None and own.is_named
+    format = own if own is not None and is_named else (own or program.format("msgpack", "value")).exact
+
+    def send(task: Task, topic: str) -> Operate:
+        keeps_types = not is_named and format_for(format, node.wanted) is not None
+        encode = (format if keeps_types else own or written_format()).encode
+
+        def write(rows: RowBatch) -> None:
+            values = encode(rows.shown) if keeps_types or rows.encoded is None else rows.encoded
+            task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
+
+        return write
+
+    def receive(task: Task) -> Operate:
+        seen = format_for(format, node.wanted)
+
+        def read(rows: RowBatch) -> RowBatch:
+            if seen is None:
+                return rows
+            rows = decoded(task, seen, rows, node)
+            return rows if is_named else rows.with_values(rows.shown)  # internal bytes must not be output
+
+        return read
+
+    node = RepartitionNode(
+        stream.node,
+        name or _default_name(stream),
+        send=send,
+        receive=receive,
+        partitions=partitions,
+    )
+    node.asks = frozenset() if is_named else frozenset({VALUES})
+    program.add(node)
+    return program.stream(node, stream.key_format, stream.value_format)
+
+
+def settled(stream: Stream[Any, Any]) -> Stream[Any, Any]:
+    """Return the stream with equal keys in one partition, repartitioning it if its keys were changed."""
+    return moved(stream) if stream.is_moved else stream
+
+
+def _default_name(stream: Stream[Any, Any]) -> str:
+    """Derive a name from the stream's own steps, so that other changes to the program keep it."""
+    words = stream.node.meaning.split(THEN)
+    text = "-".join(word.partition("(")[0] for word in words[1:]) or "records"
+    topics = "-".join(sorted(node.topic for node in _sources(stream.node) if node.topic))
+    return f"{topics}-{text}"
+
+
+def _sources(node: Any) -> list[Any]:
+    return [node] if node.topic else [source for parent in node.parents for source in _sources(parent)]

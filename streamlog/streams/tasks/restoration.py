@@ -1,0 +1,129 @@
+"""Restore a task's stores from their checkpoints and logs, up to the last committed record."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Callable, Mapping
+from itertools import compress
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.errors.schemas import is_fault_of_record
+from streamlog.record import TopicPartition
+from streamlog.streams.rows.formats import Format
+from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
+
+LOOK_MS: Final = 10
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
+    from streamlog.streams.program import Program
+    from streamlog.streams.tasks.store import Store
+    from streamlog.streams.tasks.task import Task
+
+
+def restore(
+    program: Program,
+    cluster: Cluster,
+    task: Task,
+    consumer: Any,
+    checkpoints: Checkpoints,
+    first_offsets: Mapping[TopicPartition, int],
+) -> dict[str, LoggedStore]:
+    """Fill a task's stores. A store that is already filled catches up with what other processes have written.
+
+    A table without a changelog is read from its source topic, up to the committed offset. `first_offsets` has
+    that offset for the partitions that the consumer has already read past it.
+    """
+    folds = task.folds
+    for node in task.plan.nodes:
+        if node.store is None:
+            continue
+        topic = node.store.source_topic
+        place = TopicPartition(topic or program.changelog(node.store.name) or "", task.partition)
+        before = folds.get(node.store.name)
+        fold = folds[node.store.name] = before or LoggedStore(node.store, task.store(node.store), place)
+        if topic is None:
+            _await_end(cluster, place)
+        with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
+            reader.assign([place])
+            first = reader.beginning_offsets([place])[place]
+            if topic is None:
+                end = reader.end_offsets([place])[place]
+            else:
+                end = first_offsets[place] if place in first_offsets else consumer.position(place)
+            if before is None:
+                fold.next_offset = checkpoints.load(fold, first, end)
+            fold.next_offset = max(first, fold.next_offset)
+            fold.until_offset = end
+            reader.seek(place, fold.next_offset)
+            while fold.next_offset < end and not reader.at_end:
+                consumer.note_alive()  # restoring a large store can exceed the group's poll interval
+                for columns in reader.poll_columns(
+                    1.0, fields=Format.fields if topic is None else fold.store.format.fields
+                ):
+                    if columns.offsets[-1] >= end:
+                        columns = columns.between(0, bisect_left(columns.offsets, end))
+                    if topic is not None:
+                        take_rows(fold.store, columns)
+                    else:
+                        fold.restore(columns)
+                    fold.grown += len(columns)
+                    for offset, timestamp in zip(columns.offsets, columns.timestamps or [], strict=True):
+                        if timestamp > fold.time_ms:
+                            fold.note_age(offset, timestamp)
+                fold.next_offset = reader.position(place)
+            fold.next_offset = max(fold.next_offset, end)
+    return folds
+
+
+def _await_end(cluster: Cluster, place: TopicPartition) -> None:
+    """Wait until no transaction is open before the current end of a changelog.
+
+    The last transaction of the task's previous owner can be committed, and its offsets can be visible, before
+    its marker reaches the changelog.
+    """
+    partition = cluster.topic(place.topic)[place.partition]
+    end, waiter = partition.high_watermark, runtime_of(cluster).waiter()
+    with cluster.consumer(isolation_level="read_committed") as reader:
+        while reader.end_offsets([place])[place] < end:
+            waiter.wait(LOOK_MS)
+
+
+def take_rows(store: Store, columns: Columns, judge: Callable[[int, Exception], None] | None = None) -> int:
+    """Apply records from a table's source topic, and return how many were dropped for having no key.
+
+    `judge` is called with the offset and the error of each record that cannot be decoded. Without it, such
+    records are ignored: the application must have skipped them, or it would not have committed a later offset.
+    """
+    columns = store.format.self_contained(columns)
+    keys, values, timestamps = columns.keys or [], columns.values or [], columns.timestamps or []
+    offsets = columns.offsets
+    missing = keys.count(None)
+    if missing:
+        has_key = [key is not None for key in keys]
+        keys, values = list(compress(keys, has_key)), list(compress(values, has_key))
+        timestamps, offsets = list(compress(timestamps, has_key)), list(compress(offsets, has_key))
+    if not keys:
+        return missing
+    try:
+        decoded = store.format.decode(values)
+    except Exception:
+        decoded, valid = [], []
+        for offset, value in zip(offsets, values, strict=True):
+            try:
+                decoded += store.format.decode([value])
+            except Exception as error:
+                if not is_fault_of_record(error):
+                    raise
+                if judge is not None:
+                    judge(offset, error)
+                valid.append(False)
+            else:
+                valid.append(True)
+        keys, values = list(compress(keys, valid)), list(compress(values, valid))
+        timestamps = list(compress(timestamps, valid))
+    if keys:
+        store.restore_decoded(keys, decoded, values, timestamps)
+    return missing
