@@ -75,7 +75,8 @@ def into_a_topic(cell: Cell) -> Metrics:
 def by_kafka_connect(cell: Cell) -> Metrics:
     """Measure a standalone Kafka Connect worker that writes to streamlog's listener."""
     jars.require_java()
-    runtime, connector = jars.fetched("connect-runtime"), jars.fetched("connect-file")
+    runtime = jars.fetched("connect-runtime", jars.CONNECT_VERSION)
+    connector = jars.fetched("connect-file", jars.CONNECT_VERSION)
     count = cell.scaled(CONNECT_LINES)
     plugins = cell.directory / "plugins"
     plugins.mkdir()

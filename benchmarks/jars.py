@@ -14,7 +14,9 @@ from pathlib import Path
 
 from benchmarks.harness import UnavailableError
 
-KAFKA_VERSION = "3.9.1"
+KAFKA_VERSION = "4.4.0"
+CONNECT_VERSION = "4.3.1"
+"""The Kafka Connect version of `docs/kafka-connect.md` and its test."""
 FETCH_SECONDS = 600
 
 _POM = """<project xmlns="http://maven.apache.org/POM/4.0.0">
@@ -29,13 +31,13 @@ def cache() -> Path:
     return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "streamlog-benchmarks"
 
 
-def _directory(artifact: str) -> Path:
-    return cache() / f"{artifact.partition('_')[0]}-{KAFKA_VERSION}"
+def _directory(artifact: str, version: str) -> Path:
+    return cache() / f"{artifact.partition('_')[0]}-{version}"
 
 
 def are_fetched(artifact: str) -> bool:
     """Return whether the artifact's jars are already cached."""
-    return (_directory(artifact) / "FETCHED").exists()
+    return (_directory(artifact, KAFKA_VERSION) / "FETCHED").exists()
 
 
 def require_java(command: str = "java") -> None:
@@ -47,9 +49,9 @@ def require_java(command: str = "java") -> None:
         )
 
 
-def fetched(artifact: str) -> Path:
+def fetched(artifact: str, version: str = KAFKA_VERSION) -> Path:
     """Return the directory that contains a Kafka artifact's jars, downloading them on first use."""
-    return fetched_into(_directory(artifact), "org.apache.kafka", [artifact], KAFKA_VERSION)
+    return fetched_into(_directory(artifact, version), "org.apache.kafka", [artifact], version)
 
 
 def fetched_into(path: Path, group: str, artifacts: Sequence[str], version: str) -> Path:

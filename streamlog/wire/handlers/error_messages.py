@@ -4,8 +4,9 @@ Each function takes an error and the part of the request that caused it. An erro
 Kafka keeps its own message. Where Kafka sends no message, the result is None or empty, and clients show their
 default text for the error code.
 
-Source: the responses of Apache Kafka 3.9. `tests/integration/kafka/test_same_error_messages.py` compares them
-with streamlog's.
+Source: the responses of Apache Kafka 4.4. `tests/integration/kafka/test_same_error_messages.py` compares them
+with streamlog's, including the one difference: Kafka's message for too many replicas also mentions cordoned
+log directories.
 """
 
 from __future__ import annotations

@@ -43,7 +43,7 @@ def running(tmp_path_factory: pytest.TempPathFactory, name: str) -> Iterator[lis
 
     if not is_fetched() and "CI" not in os.environ:
         pytest.skip(
-            "Kafka's jars are not here yet, 100 MB: fetch them with `python -m benchmarks.kafka_brokers`"
+            "Kafka's jars are not here yet, 45 MB: fetch them with `python -m benchmarks.kafka_brokers`"
         )
     try:
         kafka_libraries()

@@ -156,11 +156,7 @@ def options_of_a_topic(cluster: Cluster, name: str) -> Any:
 @program
 def defaults_of_a_topic(cluster: Cluster, name: str) -> Any:
     config = cluster.create_topic(name).config
-    left_out = {
-        "message.timestamp.after.max.ms",  # an hour since Kafka 4.0
-        "min.insync.replicas",
-    }
-    ours = {option.dotted for option in streamlog.config.describe("topic")} - left_out  # type: ignore[attr-defined]
+    ours = {option.dotted for option in streamlog.config.describe("topic")}  # type: ignore[attr-defined]
     return {option: config.get(option) for option in sorted(ours)}
 
 

@@ -23,4 +23,14 @@ def responses(address):
 
 def test_error_messages_match_kafka(kafka):
     with streamlog.open(":memory:") as cluster, cluster.listen() as listener:
-        assert responses(listener.bootstrap_servers) == responses(kafka[0])
+        here, there = responses(listener.bootstrap_servers), responses(kafka[0])
+    # This difference is listed in docs/differences-from-kafka.md.
+    common = (
+        "Unable to replicate the partition 3 time(s): The target replication factor of 3 "
+        "cannot be reached because only 1 broker(s) are registered"
+    )
+    assert here.pop("create with too many replicas") == [(38, f"{common}.")]
+    assert there.pop("create with too many replicas") == [
+        (38, f"{common} or some brokers have all their log directories cordoned.")
+    ]
+    assert here == there
