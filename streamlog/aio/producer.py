@@ -252,7 +252,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         columns: tuple[Any, ...] = (values, keys, timestamps, headers)
         if backend.needs_topic(topic):
             # Copy the lists, because the caller may modify them.
-            copies = tuple([list(one) if isinstance(one, list) else one for one in columns])
+            copies = tuple([list(column) if isinstance(column, list) else column for column in columns])
             sending = SendingColumns(topic, copies, partition)
             self._defer(sending)
             return sending
@@ -306,11 +306,11 @@ class Producer(NeedsAsyncWith, SuggestsNames):
     def _track_transition(self, ending: asyncio.Future[Any]) -> None:
         """Track the beginning or end of a transaction, so that the next operation waits for it."""
 
-        def ended(one: asyncio.Future[Any]) -> None:
-            if self._ending is one:
+        def ended(finished: asyncio.Future[Any]) -> None:
+            if self._ending is finished:
                 self._ending = None
-            if not one.cancelled():
-                one.exception()  # mark as retrieved, since there may be no task awaiting it
+            if not finished.cancelled():
+                finished.exception()  # mark as retrieved, since there may be no task awaiting it
 
         self._ending = ending
         ending.add_done_callback(ended)

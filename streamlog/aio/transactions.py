@@ -132,7 +132,9 @@ class Transaction(NeedsAsyncWith):
         """
         blocking = self._open()
         checked(consumer)
-        await calls_of(consumer).run(lambda one: blocking.commit_offsets(one, offsets))
+        await calls_of(consumer).run(
+            lambda blocking_consumer: blocking.commit_offsets(blocking_consumer, offsets)
+        )
         if consumer is not self._consumer and consumer not in self._others:
             self._others.append(consumer)
 

@@ -162,7 +162,7 @@ def _is_only_writer(cluster: Any) -> bool:
     if not cluster.is_owner:
         return False
     backend = backend_of(cluster)
-    return all(one.incarnation == backend.own_name for one in live_guests(backend.directory.location))
+    return all(guest.incarnation == backend.own_name for guest in live_guests(backend.directory.location))
 
 
 def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:

@@ -94,7 +94,9 @@ class ProducerTraffic:
         registry.produced.track(f"{PROCESS}{os.getpid()}", self._written)
 
     def _written(self) -> dict[str, int]:
-        return {topic: max(0, one.records - one.errors) for topic, one in self._topics.copy().items()}
+        return {
+            topic: max(0, counts.records - counts.errors) for topic, counts in self._topics.copy().items()
+        }
 
     def settled(self, batch: ProducerBatch) -> None:
         """Record the delivery result of a batch."""

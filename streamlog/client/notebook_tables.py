@@ -25,8 +25,10 @@ def cluster_html(cluster: Cluster) -> str | None:
 
     def row(name: str) -> Sequence[Any]:
         topic = cluster.topic(name)
-        offsets = _known(lambda: sum(one.high_watermark - one.log_start_offset for one in topic))
-        size = _known(lambda: sum(one.size_bytes for one in topic))
+        offsets = _known(
+            lambda: sum(partition.high_watermark - partition.log_start_offset for partition in topic)
+        )
+        size = _known(lambda: sum(partition.size_bytes for partition in topic))
         return name, len(topic), topic.replication_factor, offsets, size
 
     columns = ("topic", "partitions", "replicas", "retained offsets", "bytes")
@@ -37,12 +39,17 @@ def topic_html(topic: Topic) -> str | None:
     """Return a table of a topic's partitions."""
 
     def row(number: int) -> Sequence[Any]:
-        one = topic[number]
+        partition = topic[number]
         return (
-            *(number, "none" if one.leader is None else one.leader, _ids(one.replicas), _ids(one.isr)),
-            _known(lambda: one.log_start_offset),
-            _known(lambda: one.high_watermark),
-            _known(lambda: one.size_bytes),
+            *(
+                number,
+                "none" if partition.leader is None else partition.leader,
+                _ids(partition.replicas),
+                _ids(partition.isr),
+            ),
+            _known(lambda: partition.log_start_offset),
+            _known(lambda: partition.high_watermark),
+            _known(lambda: partition.size_bytes),
         )
 
     columns = ("partition", "leader", "replicas", "ISR", "log start offset", "high watermark", "bytes")
@@ -73,7 +80,7 @@ def _table(
 ) -> str | None:
     try:
         found = items()
-        rows = [row(one) for one in found[:ROWS_MAX]]
+        rows = [row(item) for item in found[:ROWS_MAX]]
         return table_html(repr(subject).strip("<>"), columns, rows, len(found), noun)
     except StreamlogError:
         return None

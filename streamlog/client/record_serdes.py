@@ -151,7 +151,7 @@ class RecordSerializer:
     def columns(self, topic: str, keys: Iterable[Any], values: Iterable[Any]) -> tuple[list[Any], list[Any]]:
         """Serialize the keys and values of records that have no headers."""
         key, value = self._key, self._value
-        return [key(topic, one, None) for one in keys], [value(topic, one, None) for one in values]
+        return [key(topic, item, None) for item in keys], [value(topic, item, None) for item in values]
 
     def is_prepared(self, topic: str) -> bool:
         """Return whether `prepare` has succeeded for a topic, so that serializing does not block."""

@@ -131,9 +131,12 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
     names = [step.name for step in last.steps]
     comparable = [part.steps for part in parts if [step.name for step in part.steps] == names]
     for same in zip(*comparable, strict=True):
-        records_in, records_out = sum(one.records_in for one in same), _total(one.records_out for one in same)
+        records_in, records_out = (
+            sum(step.records_in for step in same),
+            _total(step.records_out for step in same),
+        )
         whole.steps.append(
-            StepReport(same[0].name, records_in, records_out, sum(one.seconds for one in same))
+            StepReport(same[0].name, records_in, records_out, sum(step.seconds for step in same))
         )
     for part in parts:
         whole.records += part.records

@@ -363,7 +363,11 @@ class BrokerCluster:
         self.closed = True
         if self.is_foreign:
             return
-        steps = [*(one.close for one in self.listeners), self.heartbeats.stop, self.housekeeping.stop]
+        steps = [
+            *(listener.close for listener in self.listeners),
+            self.heartbeats.stop,
+            self.housekeeping.stop,
+        ]
         if self._peers is not None:
             steps.append(self._peers.dispatcher.close)
             steps.append(self._peers.close)

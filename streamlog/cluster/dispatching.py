@@ -536,7 +536,7 @@ def _only_request(queued: Iterable[Item], pendings: tuple[Pending, ...]) -> Pend
     items = [item for item in queued if item.delivery.pending in pendings]
     results = [result for item in items for result in item.delivery.results if result is not None]
     requests = {item.request for item in items}
-    return requests.pop() if len(requests) == 1 and not any(one.error for one in results) else None
+    return requests.pop() if len(requests) == 1 and not any(result.error for result in results) else None
 
 
 def _waiting_of(producer: object, items: Iterable[Item]) -> list[Item]:

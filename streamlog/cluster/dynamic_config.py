@@ -99,11 +99,11 @@ def checked_changes(
             )
     key = resource(broker_id)
     after = {name: value for name, value in {**stored.get(key, {}), **texts}.items() if value is not None}
-    for one in dict.fromkeys((key, *stored)) if broker_id is None else (key,):
-        error = _contradiction(given, stored, {**stored, key: after}, one, topics)
-        if error is not None and one != key:
+    for changed_key in dict.fromkeys((key, *stored)) if broker_id is None else (key,):
+        error = _contradiction(given, stored, {**stored, key: after}, changed_key, topics)
+        if error is not None and changed_key != key:
             raise ConfigError(
-                f"the change conflicts with the options of broker {one}: {error}",
+                f"the change conflicts with the options of broker {changed_key}: {error}",
                 option=error.option,
                 value=error.value,
                 allowed=error.allowed,

@@ -171,7 +171,9 @@ def _stamp(cluster: BrokerCluster, stores: Mapping[int, Environment], *, is_star
         return
     metadata = cluster.metadata
     with metadata.environment.snapshot() as snapshot:
-        recorded = {one: read_stamp(snapshot, recorded_kind(one)) for one in list(metadata.image.brokers)}
+        recorded = {
+            broker: read_stamp(snapshot, recorded_kind(broker)) for broker in list(metadata.image.brokers)
+        }
     directory_id = next((stamp.directory_id for stamp in recorded.values() if stamp), cluster.incarnation)
     stamps = {}
     for broker_id, store in stores.items():

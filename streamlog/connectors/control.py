@@ -31,12 +31,14 @@ class Control:
 
     def status(self, timeout: float = 10.0) -> list[ConnectorInfo]:
         ms_max = milliseconds("status", timeout, STATUS_MS_MAX)
-        reports = [one for some in ask_workers(self._cluster, {"verb": "status"}, ms_max) for one in some]
+        reports = [
+            status for some in ask_workers(self._cluster, {"verb": "status"}, ms_max) for status in some
+        ]
         stored = stored_connectors(self._cluster)
         names = {report["name"] for report in reports}
         found = [_combined(report, stored) for report in reports]
-        found += [one for name, one in stored.items() if name not in names]
-        return sorted(found, key=lambda one: (one.kind != "source", one.name))
+        found += [connector for name, connector in stored.items() if name not in names]
+        return sorted(found, key=lambda connector: (connector.kind != "source", connector.name))
 
     def offsets(self, name: str) -> dict[str, Any]:
         stored = stored_connectors(self._cluster)
@@ -62,7 +64,7 @@ class Control:
         if reports:
             return [_combined(report, stored) for report in reports]
         if not isinstance(name, str) or name not in stored:
-            raise _unknown(name, [one.name for one in self.status()])
+            raise _unknown(name, [connector.name for connector in self.status()])
         if backend_of(self._cluster).directory.location.startswith(KAFKA):
             raise UnsupportedOperationError(
                 f"cannot {verb} connector {name!r}: on a Kafka cluster, only the process that runs a "
@@ -81,11 +83,11 @@ def stored_connectors(cluster: Cluster) -> dict[str, ConnectorInfo]:
     found: dict[str, ConnectorInfo] = {}
     for (key, topic), position in stored_positions(cluster).items():
         name, _, part = key.partition("/")
-        one = found.setdefault(name, ConnectorInfo(name, "source"))
-        one.topics[:] = sorted({*one.topics, topic})
+        connector = found.setdefault(name, ConnectorInfo(name, "source"))
+        connector.topics[:] = sorted({*connector.topics, topic})
         if SKIPPED_FIELD in position:
-            one.details["skipped"] = position.pop(SKIPPED_FIELD)
-        one.offsets.update({part: position} if part else position)
+            connector.details["skipped"] = position.pop(SKIPPED_FIELD)
+        connector.offsets.update({part: position} if part else position)
     topics = set(cluster.topics)
     for group_id in cluster.groups:
         # A group with a tasks topic distributes the tasks of a source connector, so it is not a sink.

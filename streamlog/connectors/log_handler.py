@@ -167,7 +167,7 @@ class LogHandler(logging.Handler):
             try:
                 self._producer.flush()
             except StreamlogError:
-                self._failed += sum(1 for one in sent if one.done() and one.exception() is not None)
+                self._failed += sum(1 for future in sent if future.done() and future.exception() is not None)
 
     def flush(self) -> None:
         """Block until all queued records are delivered.

@@ -176,14 +176,16 @@ class Worker:
     @property
     def copied(self) -> int:
         """The number of records processed by the sinks, or by the sources if there are no sinks."""
-        kind = "sink" if any(one.kind == "sink" for one in self._connectors.values()) else "source"
-        return sum(one.records for one in self._connectors.values() if one.kind == kind)
+        kind = (
+            "sink" if any(connector.kind == "sink" for connector in self._connectors.values()) else "source"
+        )
+        return sum(connector.records for connector in self._connectors.values() if connector.kind == kind)
 
     # -- Kafka Connect operations ----------------------------------------------------------------------------
 
     def status(self) -> list[Status]:
         """Return the status of each connector, in the order in which they were added."""
-        return [self._status(one) for one in [*self._connectors.values()]]
+        return [self._status(connector) for connector in [*self._connectors.values()]]
 
     def pause(self, name: str) -> None:
         """Pause a connector until `resume` is called.
@@ -292,12 +294,12 @@ class Worker:
         clock = runtime_of(self._cluster).clock
         until_ms = None if timeout is None else clock.monotonic_ms() + int(timeout * 1000)
         while True:
-            running = [one for one in self._connectors.values() if not one.has_ended]
+            running = [connector for connector in self._connectors.values() if not connector.has_ended]
             if not running and (self._is_ending or not self._held):
                 return True
-            if self._is_ending and not any(one.kind == "source" for one in running):
-                for one in running:
-                    one.is_ending = True
+            if self._is_ending and not any(connector.kind == "source" for connector in running):
+                for unfinished in running:
+                    unfinished.is_ending = True
             if until_ms is not None and clock.monotonic_ms() >= until_ms:
                 return False
             self._waiter.wait(POLL_MS)
@@ -306,9 +308,9 @@ class Worker:
     def failures(self) -> dict[str, ConnectorError]:
         """The error of each failed connector, by connector name."""
         return {
-            one.name: one.failure
-            for one in [*self._connectors.values()]
-            if one.state == FAILED and one.failure is not None
+            connector.name: connector.failure
+            for connector in [*self._connectors.values()]
+            if connector.state == FAILED and connector.failure is not None
         }
 
     def check(self) -> None:
@@ -344,7 +346,11 @@ class Worker:
             connector.ask_to_stop()
 
     def _check(self, name: object, function: object) -> None:
-        if not isinstance(name, str) or not name or not all(one.isalnum() or one in "._-" for one in name):
+        if (
+            not isinstance(name, str)
+            or not name
+            or not all(character.isalnum() or character in "._-" for character in name)
+        ):
             raise ConfigError(
                 f"invalid connector name {name!r}: expected letters, digits, '.', '_' and '-'",
                 option="name",
@@ -393,7 +399,7 @@ class Worker:
         """
         verb, connector = request.get("verb"), self._connectors.get(request.get("name", ""))
         if verb == "status":
-            return [self._report(one) for one in [*self._connectors.values()]]
+            return [self._report(connector) for connector in [*self._connectors.values()]]
         if verb == "resend":
             return resend(self._cluster, request["topic"], request["to"], skip=request["skip"])
         if connector is None:
@@ -424,16 +430,16 @@ class Worker:
         return {**status, "pid": os.getpid(), "dead_letters": connector.dead_letters}
 
     @staticmethod
-    def _status(one: Any) -> Status:
+    def _status(connector: Any) -> Status:
         return Status(
-            name=one.name,
-            kind=one.kind,
-            state=one.state,
-            records=one.records,
-            refused=one.refusals.count,
-            error=one.error,
-            topics=one.topics,
-            details=one.details(),
+            name=connector.name,
+            kind=connector.kind,
+            state=connector.state,
+            records=connector.records,
+            refused=connector.refusals.count,
+            error=connector.error,
+            topics=connector.topics,
+            details=connector.details(),
         )
 
     def _named(self, name: str) -> Any:

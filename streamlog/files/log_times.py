@@ -113,7 +113,7 @@ def needs_order(text: str) -> bool:
 def date_orders(timestamps: Iterable[str]) -> list[str]:
     """Return the orders that fit the all-digit dates among some timestamps best. There is at least one."""
     dates = {found[0] for text in timestamps if (found := _NUMERIC_DATE.match(text))}
-    readings = {order: [day for one in dates if (day := _in_order(one, order))] for order in ORDERS}
+    readings = {order: [day for text in dates if (day := _in_order(text, order))] for order in ORDERS}
     most = max(map(len, readings.values()))
     orders = [order for order in ORDERS if len(readings[order]) == most]
     # 13/01/26 and 14/01/26 are consecutive days, not the same day in two years.
@@ -149,7 +149,7 @@ def _timestamp(fields: dict[str, str], order: str, today: date) -> datetime | No
 
 
 def _numeric_date(text: str, order: str) -> date | None:
-    readings = {day for one in ([order] if order else ORDERS) if (day := _in_order(text, one))}
+    readings = {day for candidate in ([order] if order else ORDERS) if (day := _in_order(text, candidate))}
     return readings.pop() if len(readings) == 1 else None
 
 

@@ -106,7 +106,7 @@ def encode_body(body: Body, count: int) -> bytes:
     if headers is None:
         header_bytes = repeat(b"\0")
     elif len(headers) == count:
-        header_bytes = [_encode_headers(one) if one else b"\0" for one in headers]
+        header_bytes = [_encode_headers(header) if header else b"\0" for header in headers]
     else:
         header_bytes = repeat(_encode_headers(headers[0]))
     columns = zip(  # stops when the offsets end; constant columns repeat forever

@@ -246,8 +246,8 @@ def _crcs_match(joined: bytes, size: int, position: int) -> bool:
 def _crc_of_run(payload_bytes: int, zeros_between: int, count: int) -> int:
     """Return the CRC that `_crcs_match` expects, computed from payloads of zeros."""
     payload = bytes(payload_bytes)
-    one = payload + crc32c(payload).to_bytes(4, "little")
-    crc: int = crc32c((one + bytes(zeros_between)) * (count - 1) + one)
+    checksummed = payload + crc32c(payload).to_bytes(4, "little")
+    crc: int = crc32c((checksummed + bytes(zeros_between)) * (count - 1) + checksummed)
     return crc
 
 
@@ -285,9 +285,9 @@ def _general(
         times = tuple(map(add, times, deltas))
     if headers.count(None) == count:
         return SingleColumns(times, keys, contents, None)
-    if any(one is not None and len(one) != 1 for one in headers):
+    if any(header is not None and len(header) != 1 for header in headers):
         return None
-    column: list[Headers] = [() if one is None else one[0] for one in headers]
+    column: list[Headers] = [() if header is None else header[0] for header in headers]
     return SingleColumns(times, keys, contents, column)
 
 

@@ -45,10 +45,13 @@ def references_of(references: References) -> tuple[SchemaReference, ...]:
     """Normalize references that are given as tuples or dicts."""
     try:
         listed = [
-            SchemaReference(**one) if isinstance(one, Mapping) else SchemaReference(*one)
-            for one in references
+            SchemaReference(**reference) if isinstance(reference, Mapping) else SchemaReference(*reference)
+            for reference in references
         ]
-        if all(tuple(map(type, one)) == (str, str, int) and one.name.isprintable() for one in listed):
+        if all(
+            tuple(map(type, reference)) == (str, str, int) and reference.name.isprintable()
+            for reference in listed
+        ):
             return tuple(listed)
     except TypeError:
         pass

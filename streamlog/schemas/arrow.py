@@ -119,5 +119,5 @@ def _with_json_text(shape: TypeShape) -> Convert | None:
     if not fields:
         return None
     return lambda value: (
-        value | {name: one(value[name]) for name, one in fields if value.get(name) is not None}
+        value | {name: convert(value[name]) for name, convert in fields if value.get(name) is not None}
     )

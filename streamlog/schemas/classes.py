@@ -86,12 +86,12 @@ class _AvroTypes:
 
     def of(self, annotation: Any, metadata: tuple[Any, ...] = ()) -> Any:
         origin, arguments = get_origin(annotation), get_args(annotation)
-        if encoded := [name for one in metadata if (name := type(one).__name__) in _ENCODINGS]:
+        if encoded := [name for annotation in metadata if (name := type(annotation).__name__) in _ENCODINGS]:
             raise Misfit(f"pydantic's {encoded[0]} would decode the value again when it is read")
         if origin is Annotated:
             return self.of(arguments[0], (*metadata, *arguments[1:]))
         if origin in (Union, UnionType):
-            return self._union([self.of(one, metadata) for one in arguments])
+            return self._union([self.of(argument, metadata) for argument in arguments])
         if origin is Literal:
             return self._union([self.of(type(value)) for value in arguments])
         if (origin in _ARRAYS and arguments) or (origin is tuple and arguments[1:] == (...,)):
@@ -109,9 +109,14 @@ class _AvroTypes:
 
     def _class(self, cls: Any, metadata: tuple[Any, ...]) -> Any:
         if cls is Decimal:
-            given = [one for outer in metadata for one in (outer, *getattr(outer, "metadata", ()))]
+            given = [
+                annotation for outer in metadata for annotation in (outer, *getattr(outer, "metadata", ()))
+            ]
             digits, places = (
-                next((value for one in given if (value := getattr(one, name, None)) is not None), None)
+                next(
+                    (value for constraint in given if (value := getattr(constraint, name, None)) is not None),
+                    None,
+                )
                 for name in ("max_digits", "decimal_places")
             )
             scale = 9 if places is None else places
@@ -150,7 +155,7 @@ class _AvroTypes:
 
     def _union(self, types: list[Any]) -> Any:
         branches: dict[str, Any] = {}
-        for branch in (one for type in types for one in (type if isinstance(type, list) else [type])):
+        for branch in (branch for type in types for branch in (type if isinstance(type, list) else [type])):
             name = branch["name"] if isinstance(branch, dict) and "name" in branch else branch_name(branch)
             first = branches.setdefault(name, branch)
             if first != branch and not (isinstance(first, dict) and "name" in first):
@@ -163,8 +168,8 @@ class _AvroTypes:
 
 def _fill_defaults(schema: Any, named: Named, checkers: Checkers) -> None:
     """Replace each default in a nested schema with its JSON form."""
-    for one in schema if isinstance(schema, list) else ():
-        _fill_defaults(one, named, checkers)
+    for branch in schema if isinstance(schema, list) else ():
+        _fill_defaults(branch, named, checkers)
     if not isinstance(schema, dict):
         return
     _fill_defaults(schema.get("items", schema.get("values")), named, checkers)
@@ -186,7 +191,7 @@ def union_members(cls: Any) -> dict[str, type]:
     """Return the classes that share a union with another class, by the name of their Avro record."""
     types = _AvroTypes()
     types.of(cls)
-    return {name: one for one, name in types.names.items() if name in types.alternatives and has_fields(one)}
+    return {name: cls for cls, name in types.names.items() if name in types.alternatives and has_fields(cls)}
 
 
 def with_members(value: Any, builders: dict[str, Callable[[Any], Any]]) -> Any:
@@ -195,15 +200,15 @@ def with_members(value: Any, builders: dict[str, Callable[[Any], Any]]) -> Any:
         build, fields = builders.get(value[0].rpartition(".")[2]), with_members(value[1], builders)
         return fields if build is None else build(fields)
     if isinstance(value, dict):
-        return {name: with_members(one, builders) for name, one in value.items()}
-    return [with_members(one, builders) for one in value] if isinstance(value, list) else value
+        return {name: with_members(item, builders) for name, item in value.items()}
+    return [with_members(item, builders) for item in value] if isinstance(value, list) else value
 
 
 def _as_json(checked: Any) -> Any:
     if isinstance(checked, tuple):
         return _as_json(checked[1])
     if isinstance(checked, dict):
-        return {name: _as_json(one) for name, one in checked.items()}
+        return {name: _as_json(item) for name, item in checked.items()}
     if isinstance(checked, list):
         return list(map(_as_json, checked))
     if isinstance(checked, float) and checked - checked != 0:
@@ -252,7 +257,7 @@ def check_written_names(cls: Any) -> None:
     known = read.get("$defs", {})
     for own, other in [
         (written, read),
-        *((one, known.get(key)) for key, one in written.get("$defs", {}).items()),
+        *((definition, known.get(key)) for key, definition in written.get("$defs", {}).items()),
     ]:
         for name, field in own.get("properties", {}).items() if other and "properties" in other else ():
             if name not in other["properties"] and not field.get("readOnly"):
@@ -276,7 +281,7 @@ def json_schema_of(cls: Any) -> Any:
         schema = definitions[name]
         if f'"{only["$ref"]}"'.encode() not in msgspec.json.encode(definitions):
             del definitions[name]
-    for one in (schema, *definitions.values()):
-        if "properties" in one:
-            one.setdefault("additionalProperties", False)
+    for definition in (schema, *definitions.values()):
+        if "properties" in definition:
+            definition.setdefault("additionalProperties", False)
     return {"$schema": DRAFT, **schema, **({"$defs": definitions} if definitions else {})}

@@ -96,7 +96,10 @@ class EmbeddedRegistry(Registry):
 
     def versions(self, subject: str, *, deleted: bool = False) -> list[int]:
         name = checked_subject(subject)
-        return [one.version or 0 for one in self.log.read(lambda state: rules.existing(state, name, deleted))]
+        return [
+            schema.version or 0
+            for schema in self.log.read(lambda state: rules.existing(state, name, deleted))
+        ]
 
     def compatibility(self, subject: str | None = None) -> str:
         return self.log.read(lambda state: rules.level_of(state, subject))

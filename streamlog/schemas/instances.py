@@ -42,12 +42,12 @@ def _readable_name(cls: Any, name: str, info: Any) -> str:
     """Return a name under which pydantic accepts a field, preferring the one that it writes."""
     alias = info.validation_alias or info.alias or name
     options = getattr(cls, "model_config", None) or getattr(cls, "__pydantic_config__", None) or {}
-    accepted = [one for one in getattr(alias, "choices", [alias]) if isinstance(one, str)]
+    accepted = [choice for choice in getattr(alias, "choices", [alias]) if isinstance(choice, str)]
     if options.get("validate_by_alias") is False:
         accepted = []
     if options.get("populate_by_name") or options.get("validate_by_name"):
         accepted.append(name)
-    preferred = [one for one in (info.serialization_alias, name) if one in accepted]
+    preferred = [candidate for candidate in (info.serialization_alias, name) if candidate in accepted]
     return str(next(iter(preferred + accepted), alias))  # an AliasPath is not a valid name in any format
 
 
@@ -78,8 +78,10 @@ def fields_of_class(cls: Any) -> tuple[ClassField, ...]:
             else []
         )
         fields = [
-            ClassField(one.name, one.encode_name, one.type, _default(one.default, one.default_factory))
-            for one in msgspec.structs.fields(cls)
+            ClassField(
+                field.name, field.encode_name, field.type, _default(field.default, field.default_factory)
+            )
+            for field in msgspec.structs.fields(cls)
         ]
         return (*tag, *fields)
     hints = get_type_hints(cls, localns={cls.__name__: cls})
@@ -93,12 +95,12 @@ def fields_of_class(cls: Any) -> tuple[ClassField, ...]:
 
     return tuple(
         ClassField(
-            one.name,
-            one.name,
-            hints[one.name],
-            _default(NO_DEFAULT if one.default is MISSING else one.default, one.default_factory),
+            field.name,
+            field.name,
+            hints[field.name],
+            _default(NO_DEFAULT if field.default is MISSING else field.default, field.default_factory),
         )
-        for one in dataclass_fields(cls)
+        for field in dataclass_fields(cls)
     )
 
 
@@ -111,7 +113,9 @@ def _reader(cls: Any) -> Callable[[Any], dict[str, Any]] | None:
     fields = fields_of_class(cls)
     pairs = [(field.name, field.attribute) for field in fields if field.attribute]
     if is_pydantic(cls) and getattr(cls, "model_config", {}).get("extra") == "allow":
-        return lambda value: {name: getattr(value, one) for name, one in pairs} | (value.model_extra or {})
+        return lambda value: (
+            {name: getattr(value, attribute) for name, attribute in pairs} | (value.model_extra or {})
+        )
     if len(pairs) == len(fields):
         return lambda value: {name: getattr(value, attribute) for name, attribute in pairs}
     tag = {fields[0].name: fields[0].default}

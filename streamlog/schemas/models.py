@@ -102,7 +102,7 @@ class AvroClass(Model):
         super().__init__(candidate_of(_document(classes.avro_schema_of(cls)), "AVRO", ()), _label(cls))
         self.cls, self._build = cls, classes.builder(cls)
         members = classes.union_members(cls) if is_pydantic(cls) else {}
-        self._members = {name: classes.builder(one) for name, one in members.items()}
+        self._members = {name: classes.builder(member) for name, member in members.items()}
         """pydantic would choose the first class of a union that has the fields, but Avro records which it was."""
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
@@ -157,7 +157,7 @@ class JsonClass(Model):
         def decode(data: bytes, start: int) -> Any:
             fields = msgspec.json.decode(data[start:], type=dict[str, msgspec.Raw])
             return deserialize(
-                msgspec.json.encode({name: one for name, one in fields.items() if name in names})
+                msgspec.json.encode({name: field for name, field in fields.items() if name in names})
             )
 
         return decode
@@ -200,11 +200,14 @@ class ProtobufClass(Model):
         done: dict[str, RegisteredSchema] = {}
 
         def registered(file: Any, name: str) -> tuple[RegisteredSchema, Any]:
-            imports = [one for one in file.dependencies if built_in(one.name) is None]
-            for one in imports:
-                done[one.name] = done.get(one.name) or registered(one, one.name)[0]
+            imports = [dependency for dependency in file.dependencies if built_in(dependency.name) is None]
+            for dependency in imports:
+                done[dependency.name] = (
+                    done.get(dependency.name) or registered(dependency, dependency.name)[0]
+                )
             references = tuple(
-                SchemaReference(one.name, one.name, done[one.name].version or 0) for one in imports
+                SchemaReference(dependency.name, dependency.name, done[dependency.name].version or 0)
+                for dependency in imports
             )
             parsed = parse(
                 "PROTOBUF", b64encode(file.serialized_pb).decode(), registry.dependencies(references)

@@ -260,7 +260,7 @@ class RemoteRegistry(Registry):
 
 
 def _body(candidate: Candidate) -> dict[str, Any]:
-    references = [one._asdict() for one in candidate.references]
+    references = [reference._asdict() for reference in candidate.references]
     return {"schema": candidate.text, "schemaType": candidate.type, "references": references}
 
 

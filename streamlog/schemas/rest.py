@@ -106,7 +106,9 @@ class Request:
 
     def versions(self, subject: str) -> list[int]:
         found = self._read(lambda state: rules.existing(state, subject, self._deleted))
-        return self._page([one.version for one in found if one.deleted or not self._flag("deletedOnly")])
+        return self._page(
+            [schema.version for schema in found if schema.deleted or not self._flag("deletedOnly")]
+        )
 
     def register(self, subject: str) -> dict[str, Any]:
         chosen = self._number("id"), self._number("version")
@@ -123,7 +125,7 @@ class Request:
         found = self._read(
             lambda state: rules.referrers(state, [rules.version_of(state, subject, number, True)])
         )
-        return self._page(sorted({one.id for one in found}))
+        return self._page(sorted({schema.id for schema in found}))
 
     def delete_version(self, subject: str, version: str) -> int:
         return self._registry.delete(subject, version, permanent=self._flag("permanent"))[0]
@@ -147,7 +149,7 @@ class Request:
 
         def listed(state: State) -> list[RegisteredSchema]:
             names = filter(self._has_prefix, sorted(state.subjects))
-            return [one for name in names for one in rules.history(state, name, self._deleted)[start:]]
+            return [schema for name in names for schema in rules.history(state, name, self._deleted)[start:]]
 
         return list(map(self._shown, self._page(self._read(listed))))
 
@@ -251,9 +253,11 @@ def route(segments: list[str]) -> tuple[Handlers, list[str]] | None:
     for pattern, handlers in _ROUTES.items():
         parts = pattern.split("/") if pattern else []
         if len(parts) == len(segments) and all(
-            part in ("*", one) for part, one in zip(parts, segments, strict=True)
+            part in ("*", segment) for part, segment in zip(parts, segments, strict=True)
         ):
             return handlers, [
-                one.removeprefix(":.:") for part, one in zip(parts, segments, strict=True) if part == "*"
+                segment.removeprefix(":.:")
+                for part, segment in zip(parts, segments, strict=True)
+                if part == "*"
             ]
     return None

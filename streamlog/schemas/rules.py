@@ -60,7 +60,9 @@ def subjects(state: State, deleted: bool = False) -> list[str]:
     """Return the sorted names of the subjects."""
     found = state.subjects.items()
     return sorted(
-        name for name, versions in found if deleted or not all(one.deleted for one in versions.values())
+        name
+        for name, versions in found
+        if deleted or not all(version.deleted for version in versions.values())
     )
 
 
@@ -98,7 +100,7 @@ def referrers(state: State, schemas: list[RegisteredSchema], deleted: bool = Fal
         if other.references
         and (deleted or not other.deleted)
         and (other.subject, other.version) not in places
-        and any((one.subject, one.version) in places for one in other.references)
+        and any((reference.subject, reference.version) in places for reference in other.references)
     ]
 
 
@@ -135,11 +137,11 @@ def _ids(state: State, subject: str, candidate: Candidate) -> list[int]:
         return ids
     # Another registry prints the same file differently.
     latest = [
-        one
-        for one in history(state, subject)[-1:]
-        if (one.type, one.references) == ("PROTOBUF", candidate.references)
+        schema
+        for schema in history(state, subject)[-1:]
+        if (schema.type, schema.references) == ("PROTOBUF", candidate.references)
     ]
-    return [one.id for one in latest if _parsed(state, one).text == candidate.text]
+    return [schema.id for schema in latest if _parsed(state, schema).text == candidate.text]
 
 
 def lookup(state: State, subject: str, candidate: Candidate, deleted: bool = False) -> RegisteredSchema:
@@ -159,7 +161,9 @@ def check(state: State, subject: str, candidate: Candidate, version: int | None 
     """Compare a schema with one version of a subject, or with those that the subject's level selects."""
     candidate, parsed = _prepared(state, candidate)
     versions = history(state, subject)
-    if version is None and set(_ids(state, subject, candidate)).intersection(one.id for one in versions):
+    if version is None and set(_ids(state, subject, candidate)).intersection(
+        schema.id for schema in versions
+    ):
         return Compatibility(True)  # registering it would return the existing version
     if version is not None and (versions or version != LATEST):
         versions = [version_of(state, subject, version)]
@@ -178,11 +182,13 @@ def _compared(state: State, level: str, new: Parsed, versions: list[RegisteredSc
         try:
             if direction != "FORWARD":
                 messages += [
-                    f"it cannot read data of version {schema.version}: {one}" for one in new.problems(old)
+                    f"it cannot read data of version {schema.version}: {problem}"
+                    for problem in new.problems(old)
                 ]
             if direction != "BACKWARD":
                 messages += [
-                    f"version {schema.version} cannot read its data: {one}" for one in old.problems(new)
+                    f"version {schema.version} cannot read its data: {problem}"
+                    for problem in old.problems(new)
                 ]
             warnings += new.warnings(old) if schema is versions[-1] else ()
         except RecursionError:
@@ -212,7 +218,7 @@ def register(
         )
     candidate, parsed = _prepared(state, candidate)
     ids, every = _ids(state, subject, candidate), history(state, subject, deleted=True)
-    live = [one for one in every if not one.deleted]
+    live = [registered for registered in every if not registered.deleted]
     for schema in reversed(live):
         if schema.id in ids and id in (None, schema.id) and version in (None, schema.version):
             return (schema, ()), []
@@ -245,12 +251,12 @@ def register(
     content = state.by_id(id) or RegisteredSchema(id, guid, *candidate)
     schema = replace(content, subject=subject, version=version or next_version)
     superseded = [
-        one
-        for one in every
-        if one.deleted
-        and one.id == id
-        and one.version != schema.version
-        and not referrers(state, [one], True)
+        registered
+        for registered in every
+        if registered.deleted
+        and registered.id == id
+        and registered.version != schema.version
+        and not referrers(state, [registered], True)
     ]
     return (schema, verdict.warnings), [records.stored(schema), *records.removed(superseded)]
 
@@ -271,7 +277,7 @@ def delete(
     """Delete a subject or one version, and return the version numbers."""
     _check_writable(state, subject)
     every = existing(state, subject, deleted=True)
-    live = [one for one in every if not one.deleted]
+    live = [registered for registered in every if not registered.deleted]
     if version is None:
         chosen, what, code = every if permanent else live, f"subject {subject!r}", 40404
     else:
@@ -281,7 +287,7 @@ def delete(
             else version_of(state, subject, version, True)
         ]
         what, code = f"version {chosen[0].version} of subject {subject!r}", 40406
-    is_soft_deleted = all(one.deleted for one in chosen)
+    is_soft_deleted = all(registered.deleted for registered in chosen)
     if is_soft_deleted and not permanent:
         raise SchemaNotFoundError(
             f"{what} was already soft-deleted; delete it permanently to remove it", error_code=code
@@ -295,7 +301,7 @@ def delete(
             f"{what} is referenced by version {others[0].version} of subject {others[0].subject!r}; delete that first",
             error_code=42206,
         )
-    numbers = [one.version or 0 for one in chosen]
+    numbers = [registered.version or 0 for registered in chosen]
     if permanent:
         changes = records.removed(chosen)
     elif version is None:

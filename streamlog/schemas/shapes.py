@@ -49,7 +49,7 @@ class Misfit(ValueError):
         return self
 
     def __str__(self) -> str:
-        where = "".join(f"[{one}]" if isinstance(one, int) else f".{one}" for one in self.path)
+        where = "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in self.path)
         return f"field {where.removeprefix('.')!r}: {self.args[0]}" if where else str(self.args[0])
 
 
@@ -107,7 +107,11 @@ class TypeShape(msgspec.Struct, frozen=True):
         named = [
             field for name in (wanted.name, *wanted.aliases) for field in self.fields if field.name == name
         ]
-        return named[0] if named else next((one for one in self.fields if wanted.name in one.aliases), None)
+        return (
+            named[0]
+            if named
+            else next((field for field in self.fields if wanted.name in field.aliases), None)
+        )
 
 
 ANY: Final = TypeShape("any")
@@ -123,9 +127,9 @@ def either(shapes: Iterable[TypeShape]) -> TypeShape:
         fields: dict[str, list[Field]] = {}
         for field in (field for shape in (first, *others) for field in shape.fields):
             fields.setdefault(field.name, []).append(field)
-        merged = [Field(name, either(one.shape for one in same)) for name, same in fields.items()]
+        merged = [Field(name, either(field.shape for field in same)) for name, same in fields.items()]
         return TypeShape("record", fields=tuple(merged))
-    if len(kinds) == 1 and any(one.per_second for one in (first, *others)):
+    if len(kinds) == 1 and any(shape.per_second for shape in (first, *others)):
         return TypeShape(first.kind)
     return TypeShape("long") if kinds == {"int", "long"} else ANY
 
@@ -143,7 +147,10 @@ def widened(shape: TypeShape, other: TypeShape) -> TypeShape:
     if shape.element is not None and other.element is not None:
         return replace(shape, element=widened(shape.element, other.element))
     pairs = [(field, other.counterpart(field)) for field in shape.fields]
-    fields = [one if old is None else replace(one, shape=widened(one.shape, old.shape)) for one, old in pairs]
+    fields = [
+        field if old is None else replace(field, shape=widened(field.shape, old.shape))
+        for field, old in pairs
+    ]
     return replace(shape, fields=tuple(fields))
 
 
@@ -230,7 +237,7 @@ def field_reader(record: TypeShape, wanted: Field) -> Convert:
     name, convert = found.name, conversion(found.shape, wanted.shape)
     if convert is None:
         return lambda value: value.get(name, default)
-    return lambda value: None if (one := value.get(name, default)) is None else convert(one)
+    return lambda value: None if (item := value.get(name, default)) is None else convert(item)
 
 
 def field_column(record: TypeShape, wanted: Field, values: list[Any]) -> list[Any]:
@@ -248,15 +255,17 @@ def _each(kind: str, convert: Convert | None) -> Convert | None:
         return None
 
     def converted(items: Iterable[tuple[Any, Any]]) -> Iterator[tuple[Any, Any]]:
-        for key, one in items:
+        for key, item in items:
             try:
-                yield key, None if one is None else convert(one)
+                yield key, None if item is None else convert(item)
             except Misfit as error:
                 raise error.within(key) from None
 
     if kind == "map":
         return lambda value: dict(converted(value.items())) if isinstance(value, dict) else value
-    return lambda value: [one for _, one in converted(enumerate(value))] if isinstance(value, list) else value
+    return lambda value: (
+        [item for _, item in converted(enumerate(value))] if isinstance(value, list) else value
+    )
 
 
 # -- JSON ------------------------------------------------------------------------------------------------
@@ -274,8 +283,8 @@ def _finite(value: Any) -> Any:
     if isinstance(value, float):
         return value if isfinite(value) else str(Decimal(value))
     if isinstance(value, dict):
-        return {name: _finite(one) for name, one in value.items()}
-    return [_finite(one) for one in value] if isinstance(value, list) else value
+        return {name: _finite(item) for name, item in value.items()}
+    return [_finite(item) for item in value] if isinstance(value, list) else value
 
 
 def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
@@ -290,7 +299,7 @@ def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
         found = _FROM_JSON.get(shape.kind)
         return _lenient(found) if found and is_lenient else found
     converters = [
-        (one.name, convert) for one in shape.fields if (convert := from_json(one.shape, is_lenient))
+        (field.name, convert) for field in shape.fields if (convert := from_json(field.shape, is_lenient))
     ]
 
     def record(value: Any) -> Any:
@@ -308,9 +317,9 @@ def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
 def with_floats(value: Any) -> Any:
     """Replace the decimals that `decode_exactly` has created with floats."""
     if isinstance(value, dict):
-        return {name: with_floats(one) for name, one in value.items()}
+        return {name: with_floats(item) for name, item in value.items()}
     if isinstance(value, list):
-        return [with_floats(one) for one in value]
+        return [with_floats(item) for item in value]
     return float(value) if isinstance(value, Decimal) else value
 
 

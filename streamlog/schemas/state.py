@@ -117,7 +117,8 @@ class State:
         new = None
         if value is not None:
             references = tuple(
-                SchemaReference(one.name, one.subject, one.version) for one in value.references or ()
+                SchemaReference(reference.name, reference.subject, reference.version)
+                for reference in value.references or ()
             )
             guid, type = value.guid or guid_of(value.schema, references), value.schema_type or "AVRO"
             new = RegisteredSchema(
@@ -174,7 +175,9 @@ class State:
             self._unindexed.pop()
         found = [self.by_id(id) for id in sorted(set(self._by_identity.get(identity, ())))]
         return [
-            one.id for one in found if one is not None and identity_of(one.type, one.schema) == identity[1]
+            schema.id
+            for schema in found
+            if schema is not None and identity_of(schema.type, schema.schema) == identity[1]
         ]
 
 
@@ -192,7 +195,9 @@ def _schema_key(schema: RegisteredSchema) -> dict[str, Any]:
 def document_of(schema: RegisteredSchema) -> dict[str, Any]:
     """Return a schema's fields under the names that both the topic and the REST API use."""
     place = {} if schema.subject is None else {"subject": schema.subject, "version": schema.version}
-    references = {"references": [one._asdict() for one in schema.references]} if schema.references else {}
+    references = (
+        {"references": [reference._asdict() for reference in schema.references]} if schema.references else {}
+    )
     return {
         **place,
         "id": schema.id,

@@ -279,9 +279,9 @@ class ClusterDirectory:
                 *stores,
                 *files,
                 *(
-                    os.path.join(self.location, one)
-                    for one in names
-                    if os.path.exists(os.path.join(self.location, one))
+                    os.path.join(self.location, name)
+                    for name in names
+                    if os.path.exists(os.path.join(self.location, name))
                 ),
             ):
                 give_to_owner_of(self.location, path)

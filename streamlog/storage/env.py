@@ -751,11 +751,11 @@ def environments_in(location: str) -> list[Environment]:
     real = os.path.realpath(location)
     found = [reference() for reference in _environments.valuerefs()]
     return [
-        one
-        for one in found
-        if one is not None
-        and not (one.closed or one._forked)
-        and os.path.realpath(os.path.dirname(one.location)) == real
+        environment
+        for environment in found
+        if environment is not None
+        and not (environment.closed or environment._forked)
+        and os.path.realpath(os.path.dirname(environment.location)) == real
     ]
 
 

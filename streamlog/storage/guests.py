@@ -104,7 +104,11 @@ def member_survives(location: str, member: Any) -> bool:
 
 
 def live_guests(location: str) -> list[GuestFile]:
-    return [read_guest(location, one) for one in incarnations(location) if is_alive(location, one)]
+    return [
+        read_guest(location, incarnation)
+        for incarnation in incarnations(location)
+        if is_alive(location, incarnation)
+    ]
 
 
 def read_guest(location: str, incarnation: str) -> GuestFile:

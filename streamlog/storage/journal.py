@@ -195,7 +195,7 @@ class Journal:
 
     def _release(self, store: JournaledStore) -> None:
         store.unpin(float("inf"))
-        others = [one for one in self._stores if one is not store]
+        others = [other for other in self._stores if other is not store]
         with self._checkpoint_lock:
             self._stores = others
             descriptor, store.descriptor = store.descriptor, -1

@@ -130,7 +130,7 @@ def read_entries(descriptor: int, state: SteadyState) -> Iterator[JournalEntry]:
     position, sequence = state.position, state.sequence
     while True:
         frames = (read_frame(descriptor, start, RING_END, JournalEntry) for start in (position, RING_START))
-        frame = next((one for one in frames if one and one[0].sequence == sequence), None)
+        frame = next((frame for frame in frames if frame and frame[0].sequence == sequence), None)
         if frame is None:
             return
         entry, position = frame

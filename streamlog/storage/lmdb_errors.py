@@ -44,7 +44,7 @@ inherited: Final[set[str]] = set()
 def is_inherited(path: str) -> bool:
     """Return whether `path`, or an environment below it, was inherited from the parent process."""
     real = os.path.realpath(path)
-    return any(one == real or one.startswith(real + os.sep) for one in inherited)
+    return any(path == real or path.startswith(real + os.sep) for path in inherited)
 
 
 def forked(path: str) -> StoreForkedError:

@@ -109,7 +109,11 @@ class Streams(SuggestsNames):
             ConfigError: An argument is invalid.
         """
         check_on_error(on_error)
-        if not isinstance(name, str) or not name or not all(one.isalnum() or one in "._-" for one in name):
+        if (
+            not isinstance(name, str)
+            or not name
+            or not all(character.isalnum() or character in "._-" for character in name)
+        ):
             raise ConfigError(
                 f"invalid application name {name!r}: expected letters, digits, '.', '_' and '-', because it "
                 "is used in topic names",

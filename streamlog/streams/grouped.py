@@ -198,7 +198,8 @@ class Grouped(SuggestsNames, Generic[K, V]):
         if windows is not None:
             merged = merged.window(windows)
         return merged.aggregate(
-            store, aggregate_with(initial, lambda state, one: adds[one[0]](state, one[1]), merge=merge)
+            store,
+            aggregate_with(initial, lambda state, tagged: adds[tagged[0]](state, tagged[1]), merge=merge),
         )
 
     @property

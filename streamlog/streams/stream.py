@@ -536,7 +536,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             from streamlog.streams.steps.joins.stream_join import join_streams
 
             return join_streams(self, word, other, function, value, *rest, where=where)
-        if kind != "table" or word == "outer_join" or any(one is not None for one in rest):
+        if kind != "table" or word == "outer_join" or any(option is not None for option in rest):
             raise ConfigError(
                 f"{word}({other!r:.80}): expected a stream and a time limit such as within='15m', or, "
                 "for join and left_join, a table without within, before, after, grace or store",

@@ -56,8 +56,8 @@ class FirstFetches:
 def first_fetches(listeners: list[Listener], client_id: str, partition: tuple[str, int]) -> list[int] | None:
     """Return the offsets at which a client started to read a partition, or None if tracking is off."""
     trackers: list[FirstFetches] = [
-        vars(one)[TRACKER_ATTRIBUTE] for one in listeners if TRACKER_ATTRIBUTE in vars(one)
+        vars(listener)[TRACKER_ATTRIBUTE] for listener in listeners if TRACKER_ATTRIBUTE in vars(listener)
     ]
     if not trackers:
         return None
-    return [offset for one in trackers for offset in one.of(client_id, partition)]
+    return [offset for tracker in trackers for offset in tracker.of(client_id, partition)]

@@ -154,7 +154,7 @@ class Leaks:
 
     def found(self, cluster: Cluster) -> list[str]:
         """Return a line for each consumer, cluster and thread that the test should have closed."""
-        unclosed = [repr(one) for one in cluster._consumers if not engine_of(one).is_dropped]
+        unclosed = [repr(consumer) for consumer in cluster._consumers if not engine_of(consumer).is_dropped]
         unclosed += cluster._consumers.never_closed
         lines = [
             f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed
@@ -165,8 +165,10 @@ class Leaks:
             for member in _members(cluster)
             if member.member_id not in own
         ]
-        others = [one for one in _open_handles() if one not in self._clusters and one is not cluster]
-        lines += [f"unclosed cluster: {one!r}; use a `with` block or call close()" for one in others]
+        others = [
+            handle for handle in _open_handles() if handle not in self._clusters and handle is not cluster
+        ]
+        lines += [f"unclosed cluster: {handle!r}; use a `with` block or call close()" for handle in others]
         for thread in set(threading.enumerate()) - self._threads:
             if thread is not threading.current_thread() and _runs_user_code(thread):
                 thread.join(THREAD_EXIT_S)
@@ -268,13 +270,13 @@ def compare_records(left: Any, right: Any) -> list[str] | None:
 
     pairs = [("", left, right)]
     if isinstance(left, (list, tuple)) and isinstance(right, (list, tuple)):
-        pairs = [(f"[{i}] ", one, other) for i, (one, other) in enumerate(zip(left, right, strict=False))]
+        pairs = [(f"[{i}] ", first, other) for i, (first, other) in enumerate(zip(left, right, strict=False))]
     lines = [
-        f"{where}{name}: {getattr(one, name)!r} != {getattr(other, name)!r}"
-        for where, one, other in pairs
-        if isinstance(one, Record) and isinstance(other, Record)
+        f"{where}{name}: {getattr(first, name)!r} != {getattr(other, name)!r}"
+        for where, first, other in pairs
+        if isinstance(first, Record) and isinstance(other, Record)
         for name in Record.__struct_fields__
-        if getattr(one, name) != getattr(other, name)
+        if getattr(first, name) != getattr(other, name)
     ]
     if not lines:
         return None

@@ -114,7 +114,7 @@ class MovingRuntime(ThreadedRuntime):
         self._moving.clusters.append(cluster)
 
     def detach(self, cluster: object) -> None:
-        self._moving.clusters = [one for one in self._moving.clusters if one is not cluster]
+        self._moving.clusters = [other for other in self._moving.clusters if other is not cluster]
 
 
 def _wake(cluster: Any) -> None:

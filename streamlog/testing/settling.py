@@ -91,7 +91,7 @@ class NotSettledError(AssertionError):
     """
 
     def __init__(self, timeout_ms: int, stuck: list[Stuck]) -> None:
-        details = "\n".join(f"  {one}" for one in stuck)
+        details = "\n".join(f"  {problem}" for problem in stuck)
         super().__init__(f"the cluster did not settle within {timeout_ms / 1000:g} s:\n{details}")
         self.stuck = stuck
 
@@ -409,7 +409,9 @@ def _stuck_remote(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]
             yield Stuck(name, f"is rebalancing ({state})")
             continue
         owners = {
-            tp: f"{one.member_id} of client {one.client_id!r}" for one in members for tp in one.assignment
+            tp: f"{member.member_id} of client {member.client_id!r}"
+            for member in members
+            for tp in member.assignment
         }
         committed = group.offsets()
         for tp, lag in sorted(group.lag().items()):

@@ -113,7 +113,9 @@ class MarkersFollowDecisions(Checker):
         for batch in batches if change.is_leader else ():
             if is_coordinator_log:
                 self._decided.update(batch.decided)
-                self._takeover_epochs.update({one[0]: one[1] for one in batch.decided if one[2] is None})
+                self._takeover_epochs.update(
+                    {decision[0]: decision[1] for decision in batch.decided if decision[2] is None}
+                )
             else:
                 self._markers += [(change, marker) for marker in batch.decided]
 
@@ -147,9 +149,9 @@ def decisions(topic: str, data: bytes) -> tuple[tuple[int, int, bool | None], ..
         return ()
     states = [decode_value(record.value) for record in batch.records(topic, 0, 0) if record.value is not None]
     return tuple(
-        (one.producer_id, one.producer_epoch, _DECISION_OF_STATE[one.state])
-        for one in states
-        if one.state in _DECISION_OF_STATE
+        (state.producer_id, state.producer_epoch, _DECISION_OF_STATE[state.state])
+        for state in states
+        if state.state in _DECISION_OF_STATE
     )
 
 

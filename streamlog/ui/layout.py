@@ -140,7 +140,7 @@ def _arrange(columns: list[list[Hashable]], before: Neighbors, after: Neighbors)
         near, order = (after, columns[::-1]) if sweep % 2 else (before, columns)
         for column in order:
             wanted = {
-                node: sum(centers[one] for one in near[node]) / len(near[node])
+                node: sum(centers[neighbor] for neighbor in near[node]) / len(near[node])
                 if near[node]
                 else centers[node]
                 for node in column
@@ -166,7 +166,9 @@ def _centers(
             members: list[Hashable] = [root]
             seen.add(root)
             for node in members:
-                new = [one for one in dict.fromkeys(before[node] + after[node]) if one not in seen]
+                new = [
+                    neighbor for neighbor in dict.fromkeys(before[node] + after[node]) if neighbor not in seen
+                ]
                 seen.update(new)
                 members += new
             components.append(members)
@@ -174,7 +176,7 @@ def _centers(
     count = max(columns.values(), default=0) + 1
     for members in sorted(components, key=len, reverse=True):
         found = _arrange(
-            [[one for one in members if columns[one] == at] for at in range(count)], before, after
+            [[member for member in members if columns[member] == at] for at in range(count)], before, after
         )
         shift = top - min(center - _height(node) / 2 for node, center in found.items())
         centers.update({node: round(center + shift - 0.5) + 0.5 for node, center in found.items()})
@@ -245,7 +247,7 @@ def lay_out(
     routes = {
         edge: _route(
             columns[chain[0]],
-            [starts[edge], *(centers[one] for one in chain[1:-1]), ends[edge]],
+            [starts[edge], *(centers[node] for node in chain[1:-1]), ends[edge]],
             edge in back,
         )
         for edge, chain in chains.items()

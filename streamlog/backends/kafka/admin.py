@@ -210,7 +210,8 @@ class _Attempt:
 def _wait_for_any(attempts: list[_Attempt], timeout_ms: int) -> None:
     """Wait until an attempt may have completed."""
     pending = [
-        next((one for one in attempt.futures.values() if not one.done()), None) for attempt in attempts
+        next((future for future in attempt.futures.values() if not future.done()), None)
+        for attempt in attempts
     ]
     if None not in pending:
         wait(filter(None, pending), max(timeout_ms, 0) / 1000, FIRST_COMPLETED)

@@ -351,8 +351,10 @@ class Connection:
                 "",
                 {},
                 tuple(
-                    PartitionImage(0, tuple(one.replicas), tuple(one.isrs), one.leader, -1, -1)
-                    for _, one in sorted(topic.partitions.items())
+                    PartitionImage(
+                        0, tuple(partition.replicas), tuple(partition.isrs), partition.leader, -1, -1
+                    )
+                    for _, partition in sorted(topic.partitions.items())
                 ),
             )
             for name, topic in found.topics.items()

@@ -212,7 +212,11 @@ class KafkaBackend:
                 )
                 self.fetched.add(tp)
         self.resume(
-            [one for one in self.engine.assigned.values() if one.tp in self._paused and not one.paused]
+            [
+                assigned
+                for assigned in self.engine.assigned.values()
+                if assigned.tp in self._paused and not assigned.paused
+            ]
         )
         return positions
 

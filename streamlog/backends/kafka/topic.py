@@ -57,13 +57,13 @@ def image_of(found: Any, overrides: dict[str, str]) -> TopicImage:
     partitions = tuple(
         PartitionImage(
             0,
-            tuple(node.id for node in one.replicas),
-            tuple(node.id for node in one.isr),
-            -1 if one.leader is None else one.leader.id,
+            tuple(node.id for node in partition.replicas),
+            tuple(node.id for node in partition.isr),
+            -1 if partition.leader is None else partition.leader.id,
             -1,
             -1,
         )
-        for one in sorted(found.partitions, key=lambda one: int(one.id))
+        for partition in sorted(found.partitions, key=lambda partition: int(partition.id))
     )
     # Use streamlog's ID format, so that a topic has the same ID whether it is opened directly or reached
     # through a listener.

@@ -531,7 +531,9 @@ class RecordAccumulator:
         opened = self._batches_opened
         if self.sender.service.was_woken or self.callbacks.waiting or opened == self._batches_opened_before:
             return None
-        due_ms = min([now_ms + self.config.linger_ms, *[one.linger_until_ms for one in self._open_batches()]])
+        due_ms = min(
+            [now_ms + self.config.linger_ms, *[batch.linger_until_ms for batch in self._open_batches()]]
+        )
         if due_ms <= now_ms:
             return None
         self._batches_opened_before = opened

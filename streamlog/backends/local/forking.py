@@ -70,7 +70,12 @@ class _WorkerExit:
     def _flush(self) -> None:
         clusters = [cluster for opened in list(_watched) for cluster in list(opened.handles)]
         call_all(
-            [one.flush for cluster in clusters for one in list(cluster._producers) if one.pending_records]
+            [
+                producer.flush
+                for cluster in clusters
+                for producer in list(cluster._producers)
+                if producer.pending_records
+            ]
         )
 
 
@@ -98,11 +103,13 @@ def _try_to_pause(patience_ms: int) -> bool:
     for shared in _directories():
         local = shared.local
         if local is not None:
-            locks = [local.stores_lock, *(one.turn_lock for one in (*local.brokers, local.metadata))]
+            locks = [local.stores_lock, *(handler.turn_lock for handler in (*local.brokers, local.metadata))]
             if not all(_hold(lock, patience_ms) for lock in locks):
                 return False
     _hold(_gate, patience_ms)
-    _paused[:] = {one: None for shared in _directories() for one in environments_in(shared.location)}
+    _paused[:] = {
+        environment: None for shared in _directories() for environment in environments_in(shared.location)
+    }
     for environment in _paused:
         environment.pause(_gate)
     deadline_ms = _clock.monotonic_ms() + patience_ms

@@ -223,7 +223,9 @@ class Membership:
         """
         members = self._backend.heartbeats.members()
         local_members = [
-            one for one in members if isinstance(one, Membership) and one.group_id == self.group_id
+            member
+            for member in members
+            if isinstance(member, Membership) and member.group_id == self.group_id
         ]
         return True in [member.sync_early() for member in local_members]
 

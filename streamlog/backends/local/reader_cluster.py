@@ -225,7 +225,10 @@ def acquire_reader(
         opened.backend.close()
 
     def find_owner() -> BrokerCluster | None:
-        for owner in (*(one.backend for one in list(registry.clusters.values())), *registry.owners.values()):
+        for owner in (
+            *(cluster.backend for cluster in list(registry.clusters.values())),
+            *registry.owners.values(),
+        ):
             if isinstance(owner, BrokerCluster) and identity(owner.directory.location) == key:
                 return owner
         return None

@@ -240,7 +240,7 @@ class SharedDirectory:
             )
 
     def _defers_to_program(self) -> bool:
-        if self.role is not Role.COMMAND or all(one.adopts for one in guests.live_guests(self.location)):
+        if self.role is not Role.COMMAND or all(guest.adopts for guest in guests.live_guests(self.location)):
             return False
         now_ms = self.runtime.clock.monotonic_ms()
         if self._ownerless_since_ms is None:

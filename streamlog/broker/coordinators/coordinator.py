@@ -183,8 +183,8 @@ class Coordinator:
         """Load all partitions that this broker leads. Raise the first error only after trying them all."""
         errors: list[StreamlogError] = []
         image = self._broker.metadata.image.topics.get(self.topic)
-        for number, one in enumerate(() if image is None else image.partitions):
-            if one.leader == self._broker.id:
+        for number, partition in enumerate(() if image is None else image.partitions):
+            if partition.leader == self._broker.id:
                 try:
                     self.take_over(self._broker.partition(self.topic, number))
                 except StreamlogError as error:
@@ -468,7 +468,7 @@ class Coordinator:
                 self.stage(turn, staged, staged.machine.handle(late, now_ms, turn.wall_ms), None)
         else:
             found = list(islice(self._decided(turn, due), self.due_per_turn_max))
-            for staged, decision in [one for one in found if not one[1].records] or found:
+            for staged, decision in [entry for entry in found if not entry[1].records] or found:
                 self.stage_due(turn, staged, decision)
         for shard in self._shards.values() if late is not None else due:
             turn.effects.append(partial(shard.deadlines.reschedule, now_ms, shard.machines))

@@ -157,7 +157,7 @@ class HostedMachine(Watched):
     def note_unreplicated(self, end_offset: int) -> None:
         """Keep a copy of the current state until the records up to `end_offset` are replicated."""
         mark = self.partition.state.high_watermark
-        kept = [one for one in self._unreplicated if one[0] > mark]
+        kept = [entry for entry in self._unreplicated if entry[0] > mark]
         if not kept or kept[-1][0] != end_offset:
             kept.append((end_offset, self.machine.fork()))
         self._unreplicated = kept

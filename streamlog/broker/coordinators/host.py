@@ -80,7 +80,7 @@ class CoordinatorHost:
         self._lock = broker.runtime.turn_lock()
 
     def __repr__(self) -> str:
-        return f"CoordinatorHost({', '.join(one.topic for one in self.made())})"
+        return f"CoordinatorHost({', '.join(coordinator.topic for coordinator in self.made())})"
 
     def made(self) -> list[Coordinator]:
         """Return the coordinators that have been created so far."""
@@ -88,7 +88,11 @@ class CoordinatorHost:
 
     def _existing(self) -> list[Coordinator]:
         """Return the coordinators whose internal topic exists, creating them if needed."""
-        return [self.of(kind) for kind, one in COORDINATORS.items() if one.topic in self._broker.topics]
+        return [
+            self.of(kind)
+            for kind, coordinator_class in COORDINATORS.items()
+            if coordinator_class.topic in self._broker.topics
+        ]
 
     def __contains__(self, kind: type) -> bool:
         return kind in self._created
@@ -124,7 +128,7 @@ class CoordinatorHost:
                 self.of(kind).end_transaction(turn, partition, producer_id, is_commit)
 
     def next_deadline_ms(self) -> int | None:
-        found = [one.next_deadline_ms() for one in self.made()]
+        found = [coordinator.next_deadline_ms() for coordinator in self.made()]
         return min([due for due in found if due is not None], default=None)
 
     def on_tick(self, turn: Turn) -> None:

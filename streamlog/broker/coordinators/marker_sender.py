@@ -140,7 +140,10 @@ class MarkerSender:
     # -- time ------------------------------------------------------------------------------------------------
 
     def next_deadline_ms(self) -> int | None:
-        return min([min(one.send_at_ms, one.reply_by_ms) for one in list(self._open.values())], default=None)
+        return min(
+            [min(completion.send_at_ms, completion.reply_by_ms) for completion in list(self._open.values())],
+            default=None,
+        )
 
     def on_tick(self, turn: Turn) -> list[DecidedTransaction]:
         """Resend unconfirmed markers, and return the transactions whose EndTxn request has waited too long.
@@ -154,7 +157,7 @@ class MarkerSender:
             if completing.send_at_ms <= turn.now_ms:
                 pause_ms = MARKERS_RESEND_MS if completing.is_replicated else REPLICATED_POLL_MS
                 completing.send_at_ms = turn.now_ms + pause_ms  # kept even if this turn is discarded
-                self._broker.after_turn(turn, lambda one=completing: self.send(one))  # type: ignore[misc]
+                self._broker.after_turn(turn, lambda completion=completing: self.send(completion))  # type: ignore[misc]
             if completing.reply_by_ms <= turn.now_ms:
                 completing.reply_by_ms = (
                     turn.now_ms + REPLICATED_POLL_MS if completing.requester else NEVER_MS
@@ -230,5 +233,7 @@ class MarkerSender:
 
     def unload(self, partition: Partition) -> None:
         """Drop the transactions of a partition that another broker now leads. Called under the turn lock."""
-        for completing in [one for one in self._open.values() if one.partition is partition]:
+        for completing in [
+            completion for completion in self._open.values() if completion.partition is partition
+        ]:
             self.forget(completing)

@@ -80,7 +80,11 @@ class TransactionCoordinator(Coordinator):
 
     def states(self) -> dict[str, TransactionState]:
         """Return the latest state of each loaded id. It may be unreplicated, so clients must not see it."""
-        return {one.name: one.machine.state for one in self.all() if one.machine.state is not None}
+        return {
+            transaction.name: transaction.machine.state
+            for transaction in self.all()
+            if transaction.machine.state is not None
+        }
 
     def replicated_states(self) -> dict[str, TransactionState]:
         """Return the replicated state of every transactional id that this broker coordinates.
@@ -90,7 +94,10 @@ class TransactionCoordinator(Coordinator):
         self.load_all()
         for shard in list(self._shards.values()):
             self.check_readable(shard.partition)
-        found = {one.name: one.replicated(lambda machine: machine.state) for one in self.all()}
+        found = {
+            transaction.name: transaction.replicated(lambda machine: machine.state)
+            for transaction in self.all()
+        }
         return {name: state for name, state in sorted(found.items()) if state is not None}
 
     def check_coordinates(self, transactional_id: str) -> None:
@@ -112,9 +119,10 @@ class TransactionCoordinator(Coordinator):
         wall_ms = self._broker.runtime.clock.wall_ms()
         expiration_ms = self._broker.config.transactional_id_expiration_ms
         found = [
-            one.name
-            for one in self.all()
-            if one.machine.state is None or rules.is_expired(one.machine.state, expiration_ms, wall_ms)
+            transaction.name
+            for transaction in self.all()
+            if transaction.machine.state is None
+            or rules.is_expired(transaction.machine.state, expiration_ms, wall_ms)
         ]
         for transactional_id in found[:EXPIRED_PER_CHECK_MAX]:
             self._broker.post(TransactionRequest(transactional_id, ExpireTransactionalId(expiration_ms)))
@@ -381,8 +389,8 @@ def are_written(turn: Turn, produces: tuple[Pending, ...]) -> bool:
         if produce.done:
             results, error = produce.reply, produce.error
         else:
-            for one, results, error in turn.replies:  # noqa: B007
-                if one is produce:
+            for request, results, error in turn.replies:  # noqa: B007
+                if request is produce:
                     break
             else:
                 return False

@@ -129,8 +129,8 @@ class RequestTimes:
         else:
             errors = getattr(value, "errors", None)
             if errors:
-                for one in errors.values():
-                    meters.failed(one)
+                for error in errors.values():
+                    meters.failed(error)
             elif pending.error is None:
                 meters.errors["NONE"].count += 1
             else:

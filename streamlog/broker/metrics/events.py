@@ -67,6 +67,6 @@ def _record_partitions(events: EventLog, image: ClusterImage, changes: Sequence[
 
 def _listed(partitions: list[TopicPartition]) -> str:
     """Name the first few partitions, preferring those of user topics."""
-    first = sorted(partitions, key=lambda one: one.topic.startswith("_"))[:NAMES_MAX]
+    first = sorted(partitions, key=lambda partition: partition.topic.startswith("_"))[:NAMES_MAX]
     more = len(partitions) - len(first)
     return ", ".join(map(str, first)) + (f" and {more:,} more" if more else "")

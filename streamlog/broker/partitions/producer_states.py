@@ -129,7 +129,7 @@ class ProducerTable:
     def take(self, draft: PartitionDraft, wall_ms: int) -> None:
         """Apply the producer states that a turn staged. Idempotent."""
         if draft.ended:
-            self.decided += [one for one in draft.ended if one not in self.decided]
+            self.decided += [transaction for transaction in draft.ended if transaction not in self.decided]
         for producer_id, state in draft.producers.items():
             if state is None:
                 self.states.pop(producer_id, None)

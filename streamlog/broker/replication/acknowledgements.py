@@ -117,7 +117,7 @@ class Acknowledgements:
             if not queue or queue[-1].end_offset < entry.end_offset:
                 queue.append(entry)
             elif entry not in queue:
-                index = bisect_right(queue, entry.end_offset, key=lambda one: one.end_offset)
+                index = bisect_right(queue, entry.end_offset, key=lambda waiting: waiting.end_offset)
                 queue.insert(index, entry)
         while self._deadlines and self._deadlines[0][2].is_answered:
             # Pop only inside a turn. Another thread could pop an entry that a turn has just pushed.

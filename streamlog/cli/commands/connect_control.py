@@ -99,15 +99,15 @@ def run_status(arguments: argparse.Namespace, terminal: Terminal) -> int:
     if terminal.json:
         terminal.document(found)
         return 0
-    if not is_url(arguments.dir) and all(one.pid is None for one in found):
+    if not is_url(arguments.dir) and all(connector.pid is None for connector in found):
         terminal.note(f"streamlog: {_explain_no_worker(arguments)}")
     if found:
         columns = ("name", "kind", "topics", "state", "records", "refused", "lag", "error")
-        terminal.table(columns, [[getattr(one, column) for column in columns] for one in found])
-    for one in found:
-        for name, value in one.details.items():
+        terminal.table(columns, [[getattr(connector, column) for column in columns] for connector in found])
+    for connector in found:
+        for name, value in connector.details.items():
             for item in value if isinstance(value, list) and value else [value]:
-                terminal.line(f"{one.name}: {name} {item}")
+                terminal.line(f"{connector.name}: {name} {item}")
     return 0
 
 
@@ -128,9 +128,9 @@ def run_offsets(arguments: argparse.Namespace, terminal: Terminal) -> int:
 def run_verb(arguments: argparse.Namespace, terminal: Terminal, verb: str) -> int:
     with reading(arguments) as cluster:
         known: list[ConnectorInfo] = cluster.connectors.status()
-        if verb not in ("pause", "resume") and all(one.pid is None for one in known):
+        if verb not in ("pause", "resume") and all(connector.pid is None for connector in known):
             raise _nothing_to(verb, arguments)
-        name = _resolve_name(arguments, [one.name for one in known])
+        name = _resolve_name(arguments, [connector.name for connector in known])
         try:
             found: list[ConnectorInfo] = getattr(cluster.connectors, verb)(name)
         except ReadOnlyError:
@@ -144,9 +144,9 @@ def run_verb(arguments: argparse.Namespace, terminal: Terminal, verb: str) -> in
     if terminal.json:
         terminal.document(found)
     else:
-        for one in found:
-            error = f", {one.error}" if one.error else ""
-            terminal.line(f"{one.name}: {one.state or 'will resume on its next run'}{error}")
+        for connector in found:
+            error = f", {connector.error}" if connector.error else ""
+            terminal.line(f"{connector.name}: {connector.state or 'will resume on its next run'}{error}")
     return 0
 
 
@@ -167,10 +167,10 @@ def run_resend(arguments: argparse.Namespace, terminal: Terminal) -> int:
         if not found:
             raise
     topics: dict[str, int] = {}
-    for one in found:
-        for name, count in one["topics"].items():
+    for result in found:
+        for name, count in result["topics"].items():
             topics[name] = topics.get(name, 0) + count
-    skipped = sum(one["skipped"] for one in found)
+    skipped = sum(result["skipped"] for result in found)
     if terminal.json:
         terminal.document({"topics": topics, "skipped": skipped})
     else:
@@ -201,7 +201,7 @@ def _explain_no_worker(arguments: argparse.Namespace) -> str:
 def _resolve_name(arguments: argparse.Namespace, known: list[str]) -> str:
     """Find a connector by its name or a unique substring, since `connect FROM TO` generates long names."""
     name = arguments.name
-    found = [one for one in dict.fromkeys(known) if name in one]
+    found = [candidate for candidate in dict.fromkeys(known) if name in candidate]
     if name in known or len(found) == 1:
         return name if name in known else found[0]
     suggestion = closest(name, known)

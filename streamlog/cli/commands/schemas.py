@@ -84,7 +84,10 @@ def add_parser(commands: Commands) -> None:
 
 
 def _document(schema: Any) -> dict[str, Any]:
-    return {**msgspec.structs.asdict(schema), "references": [one._asdict() for one in schema.references]}
+    return {
+        **msgspec.structs.asdict(schema),
+        "references": [reference._asdict() for reference in schema.references],
+    }
 
 
 def run_subjects(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -92,8 +95,8 @@ def run_subjects(arguments: argparse.Namespace, terminal: Terminal) -> int:
         registry, deleted = cluster.schemas, arguments.deleted
         latest = [registry.get(name, deleted=deleted) for name in registry.subjects(deleted=deleted)]
         rows = [
-            (one.subject, one.version, one.id, one.type, registry.compatibility(one.subject))
-            for one in latest
+            (schema.subject, schema.version, schema.id, schema.type, registry.compatibility(schema.subject))
+            for schema in latest
         ]
     columns = ("subject", "version", "id", "type", "compatibility")
     if terminal.json:
@@ -116,7 +119,10 @@ def run_versions(arguments: argparse.Namespace, terminal: Terminal) -> int:
     if terminal.json:
         terminal.document(list(map(_document, found)))
     else:
-        rows = [(one.version, one.id, one.type, "deleted" if one.deleted else "live") for one in found]
+        rows = [
+            (schema.version, schema.id, schema.type, "deleted" if schema.deleted else "live")
+            for schema in found
+        ]
         terminal.table(("version", "id", "type", "state"), rows)
     return 0
 

@@ -136,7 +136,7 @@ def _text(value: Any) -> Any:
 
 def narrow(columns: Sequence[str], cells: Sequence[Sequence[str | None]], width: int) -> list[str]:
     """Return the lines of a table that fits in `width` characters."""
-    shown = [[show(one) for one in row] for row in cells]
+    shown = [[show(cell) for cell in row] for row in cells]
     widths = _widths(columns, cells)
     heads = [len(name) for name in columns]
     while _width_of(widths) > width:

@@ -85,4 +85,4 @@ def completions(word: str, names: list[str]) -> list[str | None]:
     words = [*sorted({*STATEMENTS, *RESERVED}), *sorted({*AGGREGATES, *FUNCTIONS})]
     begins = re.compile(re.escape(word), re.IGNORECASE)
     own = [name for name in names if begins.match(name)]  # for `lo`, prefer the topic logs to LOG
-    return [*(own or dict.fromkeys(one for one in words if begins.match(one))), None]
+    return [*(own or dict.fromkeys(word for word in words if begins.match(word))), None]

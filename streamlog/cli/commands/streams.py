@@ -111,7 +111,7 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
             f"{arguments.dir} has no streams applications yet; start one with `streamlog streams run PROGRAM`"
         )
     else:
-        terminal.table(tuple(found[0]), [list(one.values()) for one in found])
+        terminal.table(tuple(found[0]), [list(row.values()) for row in found])
     return 0
 
 

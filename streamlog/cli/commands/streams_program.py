@@ -43,7 +43,7 @@ def _find_applications(path: str) -> list[Streams]:
     if not file.is_file():
         raise CommandError(f"no such file: {path}; specify a Python file that creates a Streams object")
     module = _import_program(file)
-    found = list({id(one): one for one in vars(module).values() if isinstance(one, Streams)}.values())
+    found = list({id(app): app for app in vars(module).values() if isinstance(app, Streams)}.values())
     if not found:
         raise CommandError(
             f"{path} has no Streams object at its top level; define one, such as app = "

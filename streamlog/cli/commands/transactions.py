@@ -46,7 +46,7 @@ def add_parser(commands: Commands) -> None:
 def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
         every = [_document(name, state) for name, state in cluster.transactions().items()]
-        found = [one for one in every if _is_open(one) or not arguments.open]
+        found = [transaction for transaction in every if _is_open(transaction) or not arguments.open]
         _note_abandoned(cluster, found, terminal)
     if terminal.json:
         terminal.document(found)
@@ -58,10 +58,14 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
             columns,
             [
                 (
-                    *(one["transactional_id"], one["state"], when(one["since_ms"])),
-                    *(str(one["producer_id"]), str(one["producer_epoch"]), len(one["partitions"]) or None),
+                    *(transaction["transactional_id"], transaction["state"], when(transaction["since_ms"])),
+                    *(
+                        str(transaction["producer_id"]),
+                        str(transaction["producer_epoch"]),
+                        len(transaction["partitions"]) or None,
+                    ),
                 )
-                for one in found
+                for transaction in found
             ],
         )
     return 0
@@ -79,17 +83,23 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     if not found:
         terminal.note(f"{arguments.dir} has no transactional IDs yet")
     wall_ms = SystemClock().wall_ms()
-    for number, one in enumerate(found):
+    for number, transaction in enumerate(found):
         if number:
             terminal.line()
-        age = f" (open for {duration(max(0, wall_ms - one['since_ms']))})" if _is_open(one) else ""
-        terminal.line(
-            f"{one['transactional_id']}: {one['state']} since {when(one['since_ms'])}{age}; producer "
-            f"{one['producer_id']} epoch {one['producer_epoch']}, timeout {duration(one['timeout_ms'])}"
+        age = (
+            f" (open for {duration(max(0, wall_ms - transaction['since_ms']))})"
+            if _is_open(transaction)
+            else ""
         )
-        if one["partitions"]:
+        terminal.line(
+            f"{transaction['transactional_id']}: {transaction['state']} "
+            f"since {when(transaction['since_ms'])}{age}; producer {transaction['producer_id']} "
+            f"epoch {transaction['producer_epoch']}, timeout {duration(transaction['timeout_ms'])}"
+        )
+        if transaction["partitions"]:
             terminal.table(
-                ("topic", "partition"), [(topic, str(partition)) for topic, partition in one["partitions"]]
+                ("topic", "partition"),
+                [(topic, str(partition)) for topic, partition in transaction["partitions"]],
             )
     return 0
 

@@ -215,7 +215,7 @@ def read_journal(path: str) -> list[Delivery]:
     """Read a journal. Ignore a last entry that SIGKILL truncated, since its records were not committed."""
     with open(path, "rb") as file:
         entries = file.read().split(b"\n")[:-1]
-    return [one for entry in entries for one in msgspec.json.decode(entry, type=list[Delivery])]
+    return [delivery for entry in entries for delivery in msgspec.json.decode(entry, type=list[Delivery])]
 
 
 def main() -> None:

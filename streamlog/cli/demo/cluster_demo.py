@@ -150,7 +150,9 @@ class Demo:
                 scenario()
                 self._end_scenario()
             self._is_producing = False
-            self._wait_until(lambda: all(one.done() for one in producers), "the last acknowledgement")
+            self._wait_until(
+                lambda: all(producer.done() for producer in producers), "the last acknowledgement"
+            )
             self._wait_until(lambda: self._lag() == 0, "the group to read the remaining records")
             self._wait_until(self._are_caught_up, "all replicas to reach the same end offset")
         finally:
@@ -186,7 +188,7 @@ class Demo:
                 sent += BURST
                 producer.flush()
                 found = [future.result(0) for future in futures]
-                positions = [(one.partition, one.offset) for one in found]
+                positions = [(record.partition, record.offset) for record in found]
                 self._acked += zip(positions, burst, strict=True)
                 self._gap_ms, acked_ms = max(self._gap_ms, self.now_ms - acked_ms), self.now_ms
                 waiter.wait(TICK_MS)
@@ -211,7 +213,7 @@ class Demo:
 
     def _partition_network(self) -> None:
         broker, led = self._leader_of(1)
-        others = {one.id for one in self._cluster.brokers} - {broker.id}
+        others = {broker.id for broker in self._cluster.brokers} - {broker.id}
         self._announce(
             f"CUT. A network partition isolates broker {broker.id} from brokers {_listed(others)}.\n"
             f"  It still acts as the leader of {plural(len(led), 'partition')} but cannot replicate, so it "
@@ -226,12 +228,12 @@ class Demo:
         )
 
     def _pause(self) -> None:
-        broker = next(one for one in self._cluster.brokers if one.is_controller)
+        broker = next(broker for broker in self._cluster.brokers if broker.is_controller)
         led = self._led_by(broker)
         self._announce(f"PAUSE. Broker {broker.id}, the controller, freezes as if it had received SIGSTOP.")
         broker.pause()
         self._wait_until(lambda: not broker.is_controller, "a new controller")
-        controller = next(one.id for one in self._cluster.brokers if one.is_controller)
+        controller = next(broker.id for broker in self._cluster.brokers if broker.is_controller)
         self._await_new_leaders(
             broker,
             led,
@@ -274,7 +276,7 @@ class Demo:
         gap_ms, self._gap_ms = self._gap_ms, 0
         self.events[-1]["longest_gap_ms"] = gap_ms
         leaders = " ".join(str(partition.leader) for partition in self._topic)
-        in_sync = " ".join(f"{len(one.isr)}/{len(one.replicas)}" for one in self._topic)
+        in_sync = " ".join(f"{len(partition.isr)}/{len(partition.replicas)}" for partition in self._topic)
         self._print(
             f"    leaders by partition: {leaders}; replicas in sync: {in_sync}\n"
             f"    {len(self._acked):,} records acknowledged, {len(self._delivered):,} read; longest time without an "
@@ -290,14 +292,15 @@ class Demo:
     def _leader_of(self, number: int) -> tuple[Any, list[int]]:
         """Return a partition's leader and all the partitions that it leads."""
         self._wait_until(
-            lambda: all(one.leader is not None for one in self._topic), "a leader for every partition"
+            lambda: all(partition.leader is not None for partition in self._topic),
+            "a leader for every partition",
         )
         broker = self._cluster.brokers[self._topic[number].leader]
         return broker, self._led_by(broker)
 
     def _led_by(self, broker: Any) -> list[int]:
         """Return the partitions that the broker leads, plus those whose election is still in progress."""
-        return [one.number for one in self._topic if one.leader in (None, broker.id)]
+        return [partition.number for partition in self._topic if partition.leader in (None, broker.id)]
 
     def _elect_preferred(self) -> bool:
         """Run a preferred leader election. Return whether every partition now has its preferred leader."""

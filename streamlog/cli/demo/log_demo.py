@@ -214,7 +214,7 @@ def verify(
     problems: list[str] = []
     keys = {line.key for line in lines}
     given = {(number, *line) for number, line in enumerate(lines)}
-    log = Counter((one.number, one.key, one.value) for one in stored)
+    log = Counter((delivery.number, delivery.key, delivery.value) for delivery in stored)
     for what, mismatches in (
         ("missing from the log", given - log.keys()),
         ("in the log but not in the input", log.keys() - given),
@@ -225,16 +225,16 @@ def verify(
     delivered: dict[int, Delivery] = {}
     total = 0
     for run in runs:
-        if len({one.number for one in run}) < len(run):
+        if len({delivery.number for delivery in run}) < len(run):
             problems.append("a line was delivered twice to the same process")
         total += len(run)
-        for one in run:
-            delivered.setdefault(one.number, one)
-    if lost := given - {(one.number, one.key, one.value) for one in delivered.values()}:
+        for delivery in run:
+            delivered.setdefault(delivery.number, delivery)
+    if lost := given - {(delivery.number, delivery.key, delivery.value) for delivery in delivered.values()}:
         problems.append(
             f"not delivered, or altered: {plural(len(lost), 'line')}, such as line {min(lost)[0]}"
         )
-    disordered = out_of_order((one.key, one.number) for one in delivered.values())
+    disordered = out_of_order((delivery.key, delivery.number) for delivery in delivered.values())
     problems += [
         f"lines of {key.decode(errors='replace')} were delivered out of order" for key in sorted(disordered)
     ]

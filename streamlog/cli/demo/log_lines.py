@@ -107,7 +107,9 @@ def read_input(paths: list[str], key_regex: str | None) -> tuple[list[Line], lis
 
 def _best_pattern(patterns: tuple[KeyPattern, ...], sample: list[bytes]) -> KeyPattern:
     """Return the first pattern that matches over half of the sample, or else the best-matching one."""
-    hits = [sum(one.find(value[:KEY_WITHIN_BYTES]) is not None for value in sample) for one in patterns]
+    hits = [
+        sum(pattern.find(value[:KEY_WITHIN_BYTES]) is not None for value in sample) for pattern in patterns
+    ]
     return patterns[
         next((n for n, found in enumerate(hits) if found * 2 > len(sample)), hits.index(max(hits)))
     ]

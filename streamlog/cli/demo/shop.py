@@ -132,9 +132,9 @@ class Shop:
         encoder: Any = serde.avro(order_schema(ORDER_FIELDS)) if self._has_schemas else "json"
         orders, clicks = (
             stack.enter_context(
-                cluster.producer(key_serializer="str", value_serializer=one, max_block_ms=1_000)
+                cluster.producer(key_serializer="str", value_serializer=serializer, max_block_ms=1_000)
             )
-            for one in (encoder, "json")
+            for serializer in (encoder, "json")
         )
         for time_ms in range(self._opened_ms - HISTORY_MS, self._opened_ms, TICK_MS):
             self._sell(orders, clicks, time_ms)

@@ -104,7 +104,7 @@ class TopicView:
             parts = [kept for part in parts if (kept := _only(part, newest))]
         blocks = [self._observed(part) for part in parts]
         self._csv.warn_of_conflicts()
-        return self._flat(self._joined(blocks), [one for part in parts for one in part.headers or ()])
+        return self._flat(self._joined(blocks), [headers for part in parts for headers in part.headers or ()])
 
     def batches(self) -> Any:
         """Return a reader that yields the selected records in blocks.
@@ -216,7 +216,10 @@ class TopicView:
     def _block(self, part: Columns) -> Any:
         arrow, count = self._arrow, len(part)
         header = arrow.struct([("key", arrow.string()), ("value", arrow.binary())])
-        headers = [one and [{"key": name, "value": data} for name, data in one] for one in part.headers or ()]
+        headers = [
+            headers and [{"key": name, "value": data} for name, data in headers]
+            for headers in part.headers or ()
+        ]
         registered = self._registered
         keys = registered.keys(part) if registered and self._key == "str" else part.keys
         if self._value != "json":

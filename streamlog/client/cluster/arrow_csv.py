@@ -127,13 +127,13 @@ class CsvColumns:
 
 def _groups(headers: Sequence[Headers]) -> Iterator[tuple[ColumnTypes | None, list[int] | None]]:
     """Yield the distinct types of a block with their row indexes, or with None if they apply to all rows."""
-    by_headers = {one: types_of(one) for one in dict.fromkeys(headers)}
+    by_headers = {header: types_of(header) for header in dict.fromkeys(headers)}
     if len(distinct := set(by_headers.values())) == 1:
         yield distinct.pop(), None
         return
     rows: dict[ColumnTypes | None, list[int]] = {}
-    for index, one in enumerate(headers):
-        rows.setdefault(by_headers[one], []).append(index)
+    for index, header in enumerate(headers):
+        rows.setdefault(by_headers[header], []).append(index)
     yield from rows.items()
 
 

@@ -71,10 +71,14 @@ class Flow(msgspec.Struct, frozen=True):
 def flow_of(cluster: Cluster, produced: Iterable[tuple[str, str, int]]) -> Flow:
     """Build the graph. `produced` has the number of records for each producer and topic."""
     topics, groups = dict.fromkeys(cluster.topics), dict.fromkeys(cluster.groups)
-    stored = [one for one in components(cluster).values() if one.group is None or one.group in groups]
-    described = {one.group for one in stored if one.kind != "group"}
-    handlers = {one.name: one for one in stored if one.kind == "group"}
-    parts = [one for one in stored if one.kind != "group"]
+    stored = [
+        component
+        for component in components(cluster).values()
+        if component.group is None or component.group in groups
+    ]
+    described = {component.group for component in stored if component.kind != "group"}
+    handlers = {component.name: component for component in stored if component.kind == "group"}
+    parts = [component for component in stored if component.kind != "group"]
     parts += [_group(cluster, name, handlers.get(name)) for name in groups if name not in described]
     internal = {topic for part in parts for topic in part.internal}
     internal.update(topic for topic in topics if topic.startswith("_") or topic in _CONNECTOR_TOPICS)

@@ -35,12 +35,12 @@ def is_shared(cluster: Cluster) -> bool:
 
 def producers_of(cluster: Cluster) -> list[Producer]:
     """Return the open producers of all `Cluster` objects that share this cluster."""
-    return [producer for one in list(cluster._opened.handles) for producer in list(one._producers)]
+    return [producer for handle in list(cluster._opened.handles) for producer in list(handle._producers)]
 
 
 def consumers_of(cluster: Cluster) -> list[Consumer]:
     """Return the open consumers of all `Cluster` objects that share this cluster."""
-    return [consumer for one in list(cluster._opened.handles) for consumer in list(one._consumers)]
+    return [consumer for handle in list(cluster._opened.handles) for consumer in list(handle._consumers)]
 
 
 def abandon(cluster: Cluster, producer: Producer) -> None:
@@ -61,8 +61,8 @@ def renew_after_fork(cluster: Cluster) -> list[list[Producer]]:
         from streamlog.client.producing.producer import detach_after_fork, survives_fork
 
         both = [producer, *filter(None, [producers.handle_of(producer)])]
-        for one in both:
-            detach_after_fork(one)
+        for handle in both:
+            detach_after_fork(handle)
         if survives_fork(producer):
             kept.append(both)
     producers.renew_after_fork([both[0] for both in kept])

@@ -31,7 +31,9 @@ def events(cluster: Cluster, since_ms: int) -> list[Event]:
         return own
     of_owner = msgspec.convert(_ask_owner(cluster, "events", since_ms=since_ms), list[Event])
     known = set(of_owner)
-    return sorted([*of_owner, *(one for one in own if one not in known)], key=lambda one: one.timestamp)
+    return sorted(
+        [*of_owner, *(event for event in own if event not in known)], key=lambda event: event.timestamp
+    )
 
 
 def metrics(cluster: Cluster) -> Metrics:

@@ -51,7 +51,7 @@ def _states(backend: Backend, topics: Iterable[str] | None) -> dict[str, tuple[P
     images = dict(backend.topics)
     names = sorted(name for name in images if not images[name].is_hidden) if topics is None else topics
     return {
-        name: tuple([_state(backend, name, *one) for one in enumerate(images[name].partitions)])
+        name: tuple([_state(backend, name, *numbered) for numbered in enumerate(images[name].partitions)])
         for name in names
         if name in images
     }

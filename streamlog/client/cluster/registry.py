@@ -96,7 +96,7 @@ class Registry:
         """
         self.readers.clear()
         self.owners.clear()
-        for opened in [one for one in self.clusters.values() if not one.is_shared]:
+        for opened in [cluster for cluster in self.clusters.values() if not cluster.is_shared]:
             opened.backend.closed = True  # `check_usable` reports the fork as the reason
             for producers in [cluster._producers for cluster in list(opened.handles) if cluster._producers]:
                 from streamlog.client.producing.producer import detach_after_fork

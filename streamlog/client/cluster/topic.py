@@ -292,8 +292,10 @@ def record_counts(topic: Topic) -> dict[int, int]:
     has_transactions = TRANSACTION_STATE_TOPIC in backend.topics
     hosted = [(number, backend.partition(topic.name, number)) for number in range(len(topic))]
     return {
-        number: count_records(backend.leader_of(one).reader, one, has_transactions=has_transactions)
-        for number, one in hosted
+        number: count_records(
+            backend.leader_of(partition).reader, partition, has_transactions=has_transactions
+        )
+        for number, partition in hosted
     }
 
 

@@ -82,9 +82,9 @@ class ConsumerEngine:
         self.deserialize_key = _deserializer(config.key_deserializer, "key_deserializer")
         self.deserialize_value = _deserializer(config.value_deserializer, "value_deserializer")
         self._may_block: list[Callable[[Record], bool]] = [
-            one.may_block
-            for one in (self.deserialize_key, self.deserialize_value)
-            if one and hasattr(one, "may_block")
+            deserializer.may_block
+            for deserializer in (self.deserialize_key, self.deserialize_value)
+            if deserializer and hasattr(deserializer, "may_block")
         ]
         """Tests for records whose deserializers may have to look up a schema."""
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
@@ -397,8 +397,8 @@ class ConsumerEngine:
     def put_back(self, found: list[Any]) -> None:
         """Rewind to before the most recently polled records or columns, which the application never got."""
         parts: dict[TopicPartition, list[Any]] = {}
-        for one in found:
-            parts.setdefault(TopicPartition(one.topic, one.partition), []).append(one)
+        for record in found:
+            parts.setdefault(TopicPartition(record.topic, record.partition), []).append(record)
         for tp, items in parts.items():
             assigned = self.assigned.get(tp)
             if assigned is None:

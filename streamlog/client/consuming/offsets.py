@@ -215,4 +215,8 @@ class OffsetLookup:
         """Return the unpaused partitions whose position is still unknown and must be looked up again."""
         if not self.may_find_none:
             return []
-        return [one for one in assigned.values() if one.position == UNKNOWN_OFFSET and not one.paused]
+        return [
+            partition
+            for partition in assigned.values()
+            if partition.position == UNKNOWN_OFFSET and not partition.paused
+        ]

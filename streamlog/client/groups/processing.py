@@ -319,7 +319,7 @@ class ProcessRun(GroupRun):
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
             return [(str(self.to), (key, result))]  # fast path
-        outputs = [self._checked(producer, record, one) for one in results_of(result)]
+        outputs = [self._checked(producer, record, output) for output in results_of(result)]
         named = [(topic, output) for topic, output in outputs if topic is not None]
         return named if len(named) == len(outputs) else None
 
@@ -402,7 +402,7 @@ def results_of(result: object) -> list[Any]:
         return [result]
     if is_pydantic(type(result)):
         return [result]  # iterating over a pydantic model would yield its fields as (key, value) outputs
-    return [one for one in result if one is not None]
+    return [output for output in result if output is not None]
 
 
 def is_record_like(result: object) -> bool:

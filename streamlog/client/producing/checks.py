@@ -105,7 +105,7 @@ def checked_outgoing(
                 f"invalid headers={headers!r:.80}: expected a list with the headers of each record",
                 given=headers,
             )
-        all_headers = list(of_each(lambda one: check_headers(one) if one else (), headers))
+        all_headers = list(of_each(lambda given: check_headers(given) if given else (), headers))
     for name, column in (("keys", checked_keys), ("timestamps", times), ("headers", all_headers)):
         if isinstance(column, list) and len(column) != count:
             raise ConfigError(

@@ -115,9 +115,9 @@ def of_each(function: Callable[[Any], ResultT], headers: Iterable[Any]) -> Itera
     Consecutive records that share one headers object, such as the lines of a file, need only one call.
     """
     last: object = function
-    for one in headers:
-        if one is not last:
-            last, result = one, function(one)
+    for header in headers:
+        if header is not last:
+            last, result = header, function(header)
         yield result
 
 

@@ -94,10 +94,10 @@ class Partitioner:
         Returns:
             One partition number per record, in the order of `keys`.
         """
-        one = self.one
+        partition_of = self.one
         if values is None:
-            return [one(key, partition_count) for key in keys]
-        return [one(key, partition_count, value) for key, value in zip(keys, values, strict=True)]
+            return [partition_of(key, partition_count) for key in keys]
+        return [partition_of(key, partition_count, value) for key, value in zip(keys, values, strict=True)]
 
     def on_batch_closed(self, partition: int) -> None:
         """Handle the closing of a batch, after which a sticky partitioner switches to another partition.
@@ -172,8 +172,8 @@ class StickyPartitioner(Partitioner):
         if self._partition_count < 2:
             return
         if self._leaderless:
-            led = [one for one in range(self._partition_count) if one not in self._leaderless]
-            others = [one for one in led if one != partition] or led
+            led = [number for number in range(self._partition_count) if number not in self._leaderless]
+            others = [number for number in led if number != partition] or led
             if others:
                 self._partition = others[self._rng.randrange(len(others))]
             return

@@ -143,7 +143,7 @@ class ProducerBatch(msgspec.Struct, eq=False):
         numbered = self.headers
         if headers is not None:
             numbered = {
-                **(numbered or {}), **{index: one for index, one in enumerate(headers, first) if one}
+                **(numbered or {}), **{index: header for index, header in enumerate(headers, first) if header}
             }  # fmt: skip
         if not first:
             self.keys, self.values, self.timestamps, self.headers = keys, values, times, numbered

@@ -63,11 +63,13 @@ class TopicBuffer:
         self.count = len(image.partitions)
         self.batches: list[ProducerBatch | None] = [None] * self.count
         spec = "sticky" if config.partitioner_ignore_keys else config.partitioner
-        leaderless = [number for number, one in enumerate(image.partitions) if one.leader < 0]
+        leaderless = [number for number, partition in enumerate(image.partitions) if partition.leader < 0]
         self.partitioner = create_partitioner(spec, image.name, rng, leaderless)
-        one, count = self.partitioner.one, self.count
+        partition_of, count = self.partitioner.one, self.count
         self.hashes = isinstance(self.partitioner, Crc32Partitioner)
-        self.place: Callable[[bytes | None, bytes | None], int] = lambda key, value: one(key, count, value)
+        self.place: Callable[[bytes | None, bytes | None], int] = lambda key, value: partition_of(
+            key, count, value
+        )
         if count == 1 and isinstance(spec, str):
             self.place = lambda key, value: 0
 

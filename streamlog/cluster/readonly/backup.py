@@ -104,7 +104,7 @@ def _sweep(path: Path) -> None:
 
 
 def _brokers_with_data(directory: ClusterDirectory) -> set[int]:
-    return {one for one in directory.brokers() if has_data(directory.broker_path(one))}
+    return {broker for broker in directory.brokers() if has_data(directory.broker_path(broker))}
 
 
 def _copy_instant(

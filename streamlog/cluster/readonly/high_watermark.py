@@ -58,9 +58,9 @@ def replicated_end(
     return max(end_offset, state.high_watermark)
 
 
-def _equal_up_to(one: Snapshot, other: Snapshot, log_id: int, offset: int) -> int:
+def _equal_up_to(snapshot: Snapshot, other: Snapshot, log_id: int, offset: int) -> int:
     """Return the offset up to which two logs are equal, given that they are equal up to `offset`."""
-    here, there = log.iterate_headers(one, log_id, offset), log.iterate_headers(other, log_id, offset)
+    here, there = log.iterate_headers(snapshot, log_id, offset), log.iterate_headers(other, log_id, offset)
     try:
         for first, second in zip(here, there, strict=False):
             if first.header != second.header:

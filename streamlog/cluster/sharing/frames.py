@@ -295,7 +295,7 @@ def _plain(fact: object) -> object:
     if isinstance(fact, str):
         return fact.encode("utf-8", "backslashreplace").decode()
     if isinstance(fact, (list, tuple)):
-        return [_plain(one) for one in fact]
+        return [_plain(item) for item in fact]
     if fact is None or isinstance(fact, (float, bytes)) or (isinstance(fact, int) and abs(fact) < 1 << 63):
         return fact
     return repr(fact)

@@ -49,7 +49,7 @@ class GuestGroups:
             raise InvalidGroupIdError(f"invalid group id {group_id[:100]!r}", group_id=group_id)
         known = self._known.get(group_id)
         if known is None:
-            self._known = {name: one for name, one in self._known.copy().items() if one.watches}
+            self._known = {name: group for name, group in self._known.copy().items() if group.watches}
             known = self._known.setdefault(group_id, RemoteGroup.unknown(group_id))
         return known
 

@@ -104,7 +104,7 @@ class GuestTransactions:
         self._committing.pop(event.producer_id, None)
         self._committing[event.producer_id] = (
             event.producer_epoch,
-            {one: self._log_ends[one] for one in log_ids},
+            {log_id: self._log_ends[log_id] for log_id in log_ids},
         )
         for producer_id in (
             list(self._committing)[:-REMEMBERED_MAX] if len(self._committing) > REMEMBERED_MAX else ()
@@ -144,9 +144,9 @@ class GuestTransactions:
             headers = intact_headers(snapshot, partition.log_id, log_ends[partition.log_id])
             header = next(
                 (
-                    one
-                    for one in headers
-                    if (one.producer_id, one.producer_epoch, one.base_sequence) == wanted
+                    header
+                    for header in headers
+                    if (header.producer_id, header.producer_epoch, header.base_sequence) == wanted
                 ),
                 None,
             )

@@ -199,13 +199,13 @@ class Host(Server):
         try:
             entries = [
                 (
-                    one.topic,
-                    one.partition,
-                    parse_batch(one.batch),
-                    one.transactional_id,
-                    one.joins_transaction,
+                    entry.topic,
+                    entry.partition,
+                    parse_batch(entry.batch),
+                    entry.transactional_id,
+                    entry.joins_transaction,
                 )
-                for one in frame.entries
+                for entry in frame.entries
             ]
         except StreamlogError as error:
             raise frames.MalformedFrameError(str(error)) from None
@@ -309,8 +309,10 @@ class Host(Server):
                 if answer is None:
                     return None
                 found.append(answer)
-        failed = [one for one in found if one.failure is not None]
-        return failed[0] if failed else frames.Answers(0, [value for one in found for value in one.values])
+        failed = [result for result in found if result.failure is not None]
+        return (
+            failed[0] if failed else frames.Answers(0, [value for result in found for value in result.values])
+        )
 
     def _relay(
         self, guest: guests.GuestFile, request: dict[str, Any], deadline_ms: int

@@ -146,7 +146,7 @@ class Link:
     def attach(self, produce: Pending, request: api.TransactionRequest) -> Pending | None:
         """Add an EndTxn to a Produce that was put. Return None if that is too late or there is no owner."""
         with self._lock:
-            carrier = next((number for number, one in self._unsent.items() if one is produce), None)
+            carrier = next((number for number, unsent in self._unsent.items() if unsent is produce), None)
             if carrier is None or carrier in self._ends or self._connection is None:
                 return None
             number, pending = next(self._numbers), Pending(AttachedEnd(request))
@@ -156,7 +156,7 @@ class Link:
 
     def number_of(self, pending: Pending) -> int | None:
         """Return the number of an unanswered request."""
-        return next((number for number, one in self._requests.copy().items() if one is pending), None)
+        return next((number for number, request in self._requests.copy().items() if request is pending), None)
 
     def cancel(self, pending: Pending) -> None:
         """Stop sending a request for which its sender no longer waits."""
@@ -218,7 +218,10 @@ class Link:
                 number,
                 request.acks,
                 request.timeout_ms,
-                [frames.ProduceEntry(one[0], one[1], one[2].encode(), one[3], one[4]) for one in entries],
+                [
+                    frames.ProduceEntry(entry[0], entry[1], entry[2].encode(), entry[3], entry[4])
+                    for entry in entries
+                ],
                 None if end is None else frames.coordinate(*end),
             )
         elif type(request) is frames.Call:
@@ -344,7 +347,7 @@ class Link:
             if produced.error is not None:
                 results = self._client.corrected(pending.request, results)  # type: ignore[arg-type]
                 if pending.token > 1:
-                    results = [_in_doubt(one) for one in results]
+                    results = [_in_doubt(result) for result in results]
                 break
         self._complete(number, results, None)
 
@@ -444,7 +447,9 @@ class Link:
 
     def _drop_abandoned(self) -> None:
         with self._lock:
-            for number in sorted(number for number, one in self._unsent.items() if _is_abandoned(one)):
+            for number in sorted(
+                number for number, produce in self._unsent.items() if _is_abandoned(produce)
+            ):
                 self._forget(number)
 
     def _disconnect(self, connection: Connection) -> None:
@@ -459,8 +464,8 @@ class Link:
     def _queue_again(self) -> list[int]:
         """Mark the unanswered requests as unsent. Return the numbers of those that cannot be sent alone."""
         requests = self._requests.copy()
-        ends = [number for number, one in requests.items() if type(one.request) is AttachedEnd]
-        self._unsent = {number: one for number, one in requests.items() if number not in ends}
+        ends = [number for number, request in requests.items() if type(request.request) is AttachedEnd]
+        self._unsent = {number: request for number, request in requests.items() if number not in ends}
         self._ends.clear()
         return ends
 

@@ -46,7 +46,10 @@ class MemoryTransport:
             return None
         near, far = MemoryConnection(self), MemoryConnection(self)
         near.peer, far.peer = far, near
-        self.connections = [*(one for one in self.connections if not one.is_broken), near]
+        self.connections = [
+            *(connection for connection in self.connections if not connection.is_broken),
+            near,
+        ]
         listener.inbox.append(far)
         listener.notify()
         return near

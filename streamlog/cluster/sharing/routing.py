@@ -70,7 +70,7 @@ def end_transaction(
     brokers: BrokerCluster, request: api.CoordinatorRequest, produces: list[Pending], on_reply: OnReply
 ) -> None:
     """Enqueue an EndTxn that commits in the same turn as its transaction's requests among `produces`."""
-    after = tuple(one for one in produces if one.request.transactional_id == request.name)  # type: ignore[attr-defined]
+    after = tuple(produce for produce in produces if produce.request.transactional_id == request.name)  # type: ignore[attr-defined]
     if brokers.is_replicated or type(request.event) is not api.EndTxn or not after:
         on_reply(None, NetworkError("the transaction cannot end together with its records"))
     else:

@@ -359,8 +359,8 @@ def _address(location: str) -> Iterator[str]:
 
 def _close_in_child() -> None:
     _creating._at_fork_reinit()
-    for one in list(_open):
-        one.close_in_child()
+    for opened in list(_open):
+        opened.close_in_child()
     _open.clear()
 
 

@@ -160,7 +160,8 @@ def _array(item: Converter, value: Any) -> list[Any]:
     if not isinstance(value, list):
         raise ValueError
     return [
-        None if one is None else _array(item, one) if isinstance(one, list) else item(one) for one in value
+        None if element is None else _array(item, element) if isinstance(element, list) else item(element)
+        for element in value
     ]
 
 

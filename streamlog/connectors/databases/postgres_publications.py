@@ -49,8 +49,12 @@ class Publications:
                 self._connection.execute(LOCK_TIMEOUT)
                 self.drop()
                 for name, operations, members in (
-                    (self._all_changes, ALL_CHANGES, [one for one in tables if not one.identity_problem]),
-                    (self._new_rows, NEW_ROWS, [one for one in tables if one.identity_problem]),
+                    (
+                        self._all_changes,
+                        ALL_CHANGES,
+                        [table for table in tables if not table.identity_problem],
+                    ),
+                    (self._new_rows, NEW_ROWS, [table for table in tables if table.identity_problem]),
                 ):
                     self._connection.execute(
                         f"CREATE PUBLICATION {quoted(name)} {f'FOR {_listed(members)}' if members else ''} "

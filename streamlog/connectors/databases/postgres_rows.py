@@ -39,16 +39,16 @@ def complete(connection: Any, catalog: Catalog, records: list[Record], incomplet
 
     If a row or column has since been deleted, its values are left out. That change follows later in the log.
     """
-    _wait_until_visible(connection, {one.transaction_id for one in incomplete})
+    _wait_until_visible(connection, {change.transaction_id for change in incomplete})
     groups: dict[tuple[Any, ...], list[Incomplete]] = {}
-    for one in incomplete:
-        groups.setdefault((one.relation.oid, one.relation.keys, one.missing), []).append(one)
+    for change in incomplete:
+        groups.setdefault((change.relation.oid, change.relation.keys, change.missing), []).append(change)
     for group in groups.values():
         found = _current_values(connection, catalog, group)
-        for one in group:
-            record = records[one.index]
+        for change in group:
+            record = records[change.index]
             if record.value is not None or record.key in found:
-                records[one.index] = _completed(record, one, found.get(record.key, {}))
+                records[change.index] = _completed(record, change, found.get(record.key, {}))
 
 
 def _completed(record: Record, incomplete: Incomplete, values: dict[str, Any]) -> Record:
@@ -67,8 +67,8 @@ def _wait_until_visible(connection: Any, transaction_ids: set[int]) -> None:
     for _ in range(VISIBLE_POLLS_MAX):
         [(snapshot,)] = connection.execute("SELECT pg_current_snapshot()::text").fetchall()
         _, end, others = snapshot.split(":")
-        running = {int(one) % _XIDS for one in others.split(",") if one}
-        if not any(one in running or (one - int(end)) % _XIDS < _XIDS // 2 for one in transaction_ids):
+        running = {int(xid) % _XIDS for xid in others.split(",") if xid}
+        if not any(xid in running or (xid - int(end)) % _XIDS < _XIDS // 2 for xid in transaction_ids):
             return
         ThreadWaiter().wait(VISIBLE_POLL_MS)
     raise ConnectionError("a committed transaction is not visible yet; it may be waiting for a standby")
@@ -88,7 +88,7 @@ def _current_values(
     membership = catalog.membership(relation.oid, schema, name)
     published = (membership and membership.columns) or types
     missing = [column for column in group[0].missing if column in published]
-    wanted = [{column: _as_input(one.row[column]) for column in keys} for one in group]
+    wanted = [{column: _as_input(change.row[column]) for column in keys} for change in group]
     head = (
         f"SELECT {', '.join(map(quoted, [*keys, *missing]))} "
         f"FROM {'' if is_partitioned else 'ONLY '}{quoted(schema, name)} "

@@ -70,7 +70,9 @@ def rewritten(tables: list[Table], position: Position) -> list[Table]:
     """Return the tables that have a new file for a part that has not been read completely."""
     order, index = _progress(position)
     files = {oid: position["files"][str(oid)] for oid in order[index:]}
-    return [one for one in tables if any(files.get(part.oid, part.file) != part.file for part in one.parts)]
+    return [
+        table for table in tables if any(files.get(part.oid, part.file) != part.file for part in table.parts)
+    ]
 
 
 def restart_tables(
@@ -164,7 +166,7 @@ def _written_since(snapshot: str) -> str:
     return _WRITTEN_SINCE.format(
         first=int(first),
         count=int(end) - int(first),
-        open=",".join(str(int(one) - int(first)) for one in others.split(",") if one),
+        open=",".join(str(int(xid) - int(first)) for xid in others.split(",") if xid),
     )
 
 

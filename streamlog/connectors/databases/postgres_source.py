@@ -363,7 +363,7 @@ class PostgresSource:
         changes.committed_to = parse_lsn(position["lsn"])
         changes.partly_stored = tuple(position.get("within", (0, 0)))
         changes.start_lsns = {
-            int(oid): parse_lsn(one["lsn"]) for oid, one in position.get("reread", {}).items()
+            int(oid): parse_lsn(table["lsn"]) for oid, table in position.get("reread", {}).items()
         }
         changes.ranks = {table.root.oid: rank for rank, table in enumerate(catalog.referenced_first())}
         now_ms = self._runtime.clock.monotonic_ms

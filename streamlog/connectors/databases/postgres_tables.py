@@ -172,7 +172,9 @@ class Catalog:
 
     def referenced_first(self) -> list[Table]:
         """Return the tables last looked up, each after those that it references unless they form a cycle."""
-        remaining = {table.root.oid: table for table in sorted(self._tables, key=lambda one: one.root.oid)}
+        remaining = {
+            table.root.oid: table for table in sorted(self._tables, key=lambda table: table.root.oid)
+        }
         references = self._references()
         ordered: list[Table] = []
         while remaining:
@@ -231,7 +233,9 @@ class Catalog:
 
     def _references(self) -> list[tuple[int, int]]:
         """Return the referencing and the referenced OID of each foreign key between two captured tables."""
-        return list(self._connection.execute(_REFERENCES, {"oids": [one.root.oid for one in self._tables]}))
+        return list(
+            self._connection.execute(_REFERENCES, {"oids": [table.root.oid for table in self._tables]})
+        )
 
     def _key(self, oid: int) -> tuple[list[str], bool]:
         """Return the names of a table's key columns, and whether the key is deferrable."""
@@ -241,7 +245,7 @@ class Catalog:
     def _find(self, name: str) -> tuple[int, str, str, bool]:
         found: tuple[int, str, str, bool] | None = self._connection.execute(_FIND, {"name": name}).fetchone()
         if found is None:
-            known = [one for (one,) in self._connection.execute(_NAMES)]
+            known = [table_name for (table_name,) in self._connection.execute(_NAMES)]
             near = closest(name, known)
             hint = f"did you mean {near!r}?" if near else f"available tables: {', '.join(known) or 'none'}"
             raise ConfigError(f"there is no table {name!r}; {hint}", option="tables", value=name)

@@ -245,8 +245,8 @@ class _Reader:
 
 def _index_of(names: list[str], name: str) -> int:
     """Return a column's index, ignoring case as SQLite does. Raise `ConnectorError` if it is missing."""
-    matches = [at for at, one in enumerate(names) if one == name] or [
-        at for at, one in enumerate(names) if one.lower() == name.lower()
+    matches = [at for at, candidate in enumerate(names) if candidate == name] or [
+        at for at, candidate in enumerate(names) if candidate.lower() == name.lower()
     ]
     if not matches:
         raise ConnectorError(f"the rows have no column {name!r}; they have {', '.join(names)}")

@@ -88,7 +88,11 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
             return None
         writes += _referenced_rows_first(target, written)
         deletes[:0] = deleted
-    return [*(truncations[one] for one in reversed(targets) if one in truncations), *writes, *deletes]
+    return [
+        *(truncations[target] for target in reversed(targets) if target in truncations),
+        *writes,
+        *deletes,
+    ]
 
 
 def runs(changes: list[Change]) -> Iterator[list[Change]]:
@@ -136,9 +140,9 @@ def _combined(previous: Change, change: Change) -> Change | None:
 
 def _may_share_a_row(target: Target, deleted: list[Change], written: list[Change]) -> bool:
     """Return whether the table's collation may consider a deleted key equal to a written one."""
-    if target.may_equate_characters and not all(_is_plain(one.key) for one in (*deleted, *written)):
+    if target.may_equate_characters and not all(_is_plain(entry.key) for entry in (*deleted, *written)):
         return True
-    return not {_folded(one.key) for one in deleted}.isdisjoint(_folded(one.key) for one in written)
+    return not {_folded(entry.key) for entry in deleted}.isdisjoint(_folded(entry.key) for entry in written)
 
 
 def _is_plain(key: object) -> bool:
@@ -155,13 +159,17 @@ def _folded(key: object) -> object:
     if not isinstance(key, str):
         return key
     if not key.isascii():
-        key = "".join(one for one in unicodedata.normalize("NFKD", key) if not unicodedata.combining(one))
+        key = "".join(
+            character
+            for character in unicodedata.normalize("NFKD", key)
+            if not unicodedata.combining(character)
+        )
     return key.casefold().rstrip()
 
 
 def _referenced_tables(target: Target, targets: Iterable[Target]) -> list[Target]:
     names = {key["referred_table"] for key in target.foreign_keys}
-    return [one for one in targets if one.table.name in names] if names else []
+    return [target for target in targets if target.table.name in names] if names else []
 
 
 def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change]:
@@ -170,8 +178,8 @@ def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change
         (
             key["constrained_columns"],
             {
-                tuple(repr(one.row.get(name)) for name in key["referred_columns"]): at
-                for at, one in enumerate(changes)
+                tuple(repr(change.row.get(name)) for name in key["referred_columns"]): at
+                for at, change in enumerate(changes)
             },
         )
         for key in target.foreign_keys
@@ -183,7 +191,7 @@ def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change
     def parents(index: int) -> list[int]:
         row = changes[index].row
         found = (rows.get(tuple(repr(row.get(name)) for name in columns)) for columns, rows in references)
-        return [one for one in found if one is not None]
+        return [item for item in found if item is not None]
 
     return [changes[index] for index in _referenced_first(range(len(changes)), parents)]
 
@@ -199,5 +207,5 @@ def _referenced_first(items: Iterable[_T], referenced: Callable[[_T], list[_T]])
             ordered.append(item)
         elif item not in visited:
             visited.add(item)
-            stack += [(item, True), *((one, False) for one in referenced(item))]
+            stack += [(item, True), *((parent, False) for parent in referenced(item))]
     return ordered

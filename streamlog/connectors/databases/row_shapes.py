@@ -50,15 +50,15 @@ class ExactRowDecoder:
         self.names = [*(field.name for field in fields), *origin]
         self._decode = _decoder(fields)
         self._getters = [attrgetter(f"f{number}") for number in range(len(fields))]
-        self._floats = [index for index, one in enumerate(fields) if one.kind is float]
-        self._converters = [(index, one.convert) for index, one in enumerate(fields) if one.convert]
-        self._is_all_text = all(one.kind is str and one.convert is None for one in fields)
+        self._floats = [index for index, field in enumerate(fields) if field.kind is float]
+        self._converters = [(index, field.convert) for index, field in enumerate(fields) if field.convert]
+        self._is_all_text = all(field.kind is str and field.convert is None for field in fields)
         self._has_origin = bool(origin)
         self._key = itemgetter(*map(self.names.index, keys)) if keys else None
 
     def rows(self, records: list[Record]) -> Iterable[tuple[Any, ...]] | None:
         """Decode records into rows, or return `None` if any record does not match."""
-        if not self._is_all_text and any(types_of(one.headers) for one in records if one.headers):
+        if not self._is_all_text and any(types_of(record.headers) for record in records if record.headers):
             return None
         try:
             decoded = list(map(self._decode, [record.value or b"" for record in records]))
@@ -66,7 +66,7 @@ class ExactRowDecoder:
             for index in self._floats:
                 columns[index] = _float_literals(columns[index])
             for index, convert in self._converters:
-                columns[index] = [None if one is None else convert(one) for one in columns[index]]
+                columns[index] = [None if value is None else convert(value) for value in columns[index]]
         except (msgspec.DecodeError, ValueError):
             return None
         if self._has_origin:
@@ -84,7 +84,7 @@ def _float_literals(column: list[msgspec.Raw | None]) -> Sequence[str | None]:
         for literal, shortest in zip(literals, stored[1:-1].decode().split(","), strict=True):
             if literal != shortest and not is_exact(Decimal(literal)):
                 raise ValueError
-    return [None if one == "null" else one for one in literals] if b"n" in given else literals
+    return [None if literal == "null" else literal for literal in literals] if b"n" in given else literals
 
 
 def _json_or_null(value: msgspec.Raw) -> msgspec.Raw | None:
@@ -97,18 +97,18 @@ def _decoder(fields: list[Field]) -> Any:
         (
             f"f{number}",
             msgspec.Raw
-            if one.kind in (float, msgspec.Raw)
-            else one.kind | None
-            if one.is_nullable
-            else one.kind,
-            *([None] if one.is_optional else []),
+            if field.kind in (float, msgspec.Raw)
+            else field.kind | None
+            if field.is_nullable
+            else field.kind,
+            *([None] if field.is_optional else []),
         )
-        for number, one in enumerate(fields)
+        for number, field in enumerate(fields)
     ]
     row = msgspec.defstruct(
         "Row",
         attributes,
-        rename={f"f{number}": one.name for number, one in enumerate(fields)},
+        rename={f"f{number}": field.name for number, field in enumerate(fields)},
         kw_only=True,
         forbid_unknown_fields=True,
         gc=False,

@@ -260,8 +260,8 @@ class SqlSink:
     def _apply_unchecked(self, changes: list[Change], positions: Mapping[str, int]) -> bool:
         """Apply changes without foreign key checks, as logical replication does. Return whether that worked."""
         plain = [
-            msgspec.structs.replace(one, operation=DELETE) if one.operation == MOVE else one
-            for one in changes
+            msgspec.structs.replace(change, operation=DELETE) if change.operation == MOVE else change
+            for change in changes
         ]
         try:
             self._apply(plain, positions, is_checked=False)

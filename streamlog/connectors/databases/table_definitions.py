@@ -71,11 +71,13 @@ class TableDefinitions:
         if target.has_columns_for(entries):
             return target
         missing = {
-            one: kind for one, kind in self._inferred_types(entries).items() if one not in target.types
+            column: kind
+            for column, kind in self._inferred_types(entries).items()
+            if column not in target.types
         }
         statements = [
-            self._alter(target, f"ADD COLUMN {self._database.quoted(one)} {self._compiled(kind)}")
-            for one, kind in missing.items()
+            self._alter(target, f"ADD COLUMN {self._database.quoted(column)} {self._compiled(kind)}")
+            for column, kind in missing.items()
         ]
         if not self._auto_evolve:
             raise ConnectorError(
@@ -140,9 +142,9 @@ class TableDefinitions:
             )
             for key in keys
         ]
-        parts += [sa.Column(one, kind) for one, kind in types.items() if one not in keys]
+        parts += [sa.Column(column, kind) for column, kind in types.items() if column not in keys]
         if not keys:
-            parts += [sa.Column(one, sa.BigInteger) for one in ORIGIN if one not in types]
+            parts += [sa.Column(column, sa.BigInteger) for column in ORIGIN if column not in types]
         if self._database.dialect == "sqlite":
             parts.append(sa.CheckConstraint("1", name=INFERRED))
         options = {"schema": name.schema, "comment": INFERRED, **self.table_options()}

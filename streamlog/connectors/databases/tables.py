@@ -53,7 +53,7 @@ class Target:
             str(column.name): _base_type(sa, column.type) for column in table.columns
         }
         self.types.update(widened or {})
-        self.is_inferred = INFERRED in (table.comment, *(one.name for one in table.constraints))
+        self.is_inferred = INFERRED in (table.comment, *(constraint.name for constraint in table.constraints))
         """Whether the sink chose the column types."""
         self.may_equate_characters = database.dialect == "mysql" and not self.is_inferred
         """Whether the collation may equate unrelated characters, as `utf8mb4_general_ci` does all emoji."""
@@ -91,7 +91,9 @@ class Target:
             if column.primary_key or not column.nullable or column.server_default is not None
         ]
         """The columns that are left to the database if a row omits them. The others are set to NULL."""
-        self.required = {str(one.name) for one in writable if not one.nullable and one.server_default is None}
+        self.required = {
+            str(column.name) for column in writable if not column.nullable and column.server_default is None
+        }
         """The columns without which a row cannot be inserted."""
         self.shape = shape_of(sa, table, self.converters) if database.dialect == "postgresql" else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}

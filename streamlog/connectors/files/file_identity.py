@@ -178,8 +178,8 @@ class Logs:
         heads = [(), *((size, crc32(head[:size])) for size in self._head_sizes if size <= len(head))]
         shape = _shape(path)
         for by_head in filter(None, roots):
-            for one in heads:
-                for other_shape, numbers in by_head.get(one, {}).items():
+            for candidate in heads:
+                for other_shape, numbers in by_head.get(candidate, {}).items():
                     if other_shape != shape:
                         found.update(number for number in numbers if len(self[number]["path"]) < len(path))
         return found

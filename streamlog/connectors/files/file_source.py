@@ -182,7 +182,9 @@ class FileSource:
 
     def origin(self, record: Record) -> str:
         """Return the file name and line number of a record in the current batch."""
-        segment = next(one for one in self._segments if any(other is record for other in one.records))
+        segment = next(
+            segment for segment in self._segments if any(other is record for other in segment.records)
+        )
         return segment.origin(record)
 
     def report_skipped(self, origin: str, reason: str) -> None:

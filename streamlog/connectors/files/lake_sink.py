@@ -190,10 +190,10 @@ class LakeSink:
             return
         if _has_changed_types(self._columns.get(topic, {}), columns):
             stored = [self._read(name) for name in self._store.names(POSITIONS)]
-            places = [one.place for one in stored if _topic(one.place) == topic]
+            places = [written.place for written in stored if _topic(written.place) == topic]
         else:  # a file may have been written while another worker was converting the others
             stored = [self._progress[place] for place in places if place in self._progress]
-            places = [one.place for one in stored if _has_changed_types(one.columns, columns)]
+            places = [written.place for written in stored if _has_changed_types(written.columns, columns)]
         if not places:
             return
         marks = set(map(_mark, places))

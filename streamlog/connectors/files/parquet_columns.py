@@ -55,9 +55,9 @@ def inferred_type(values: list[Any]) -> str | None:
         return None
     kind = next((kind for kind, accepted in _ACCEPTED.items() if classes <= accepted), STRING)
     if kind == DECIMAL:
-        return _decimal_type(_decimal(one) for one in values if one is not None)
+        return _decimal_type(_decimal(value) for value in values if value is not None)
     if kind == TIMESTAMP:
-        zones = {getattr(one, "tzinfo", None) is not None for one in values if one is not None}
+        zones = {getattr(value, "tzinfo", None) is not None for value in values if value is not None}
         return STRING if len(zones) > 1 else TIMESTAMPTZ if True in zones else TIMESTAMP
     return kind
 
@@ -65,13 +65,15 @@ def inferred_type(values: list[Any]) -> str | None:
 def widened_type(known: str, values: list[Any]) -> str:
     """Return the type that an existing column needs. Values that no widening accommodates are ignored."""
     if known == DATE:
-        return TIMESTAMP if any(type(one) is datetime and one.tzinfo is None for one in values) else known
+        return (
+            TIMESTAMP if any(type(value) is datetime and value.tzinfo is None for value in values) else known
+        )
     if _rank(known) is None:
         return known
     classes = set(map(type, values))
     if Decimal in classes or known.startswith(DECIMAL):
-        numbers = [_decimal(one) for one in values if type(one) in _ACCEPTED[DECIMAL]]
-        if known.startswith(DECIMAL) and all(_scale(one) <= _scale_of(known) for one in numbers):
+        numbers = [_decimal(value) for value in values if type(value) in _ACCEPTED[DECIMAL]]
+        if known.startswith(DECIMAL) and all(_scale(number) <= _scale_of(known) for number in numbers):
             return known
         return wider(known, _decimal_type(numbers))
     return DOUBLE if float in classes else known
@@ -99,15 +101,15 @@ def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
     classes = set(map(type, values)) - {NoneType}
     if kind in (STRING, RECORD_KEY):
         if classes - {str}:
-            values = [one if one is None or type(one) is str else _string(one) for one in values]
+            values = [value if value is None or type(value) is str else _string(value) for value in values]
     elif kind in (TIMESTAMP, TIMESTAMPTZ):
-        values = [None if one is None else _timestamp(one, kind == TIMESTAMPTZ) for one in values]
+        values = [None if value is None else _timestamp(value, kind == TIMESTAMPTZ) for value in values]
     elif not classes <= _ACCEPTED[DECIMAL if kind.startswith(DECIMAL) else kind]:
         if kind not in (INT64, DOUBLE):
             raise ValueError
-        values = [None if one is None else _narrowed(one, kind) for one in values]
+        values = [None if value is None else _narrowed(value, kind) for value in values]
     elif kind.startswith(DECIMAL):
-        values = [None if one is None else _decimal(one) for one in values]
+        values = [None if value is None else _decimal(value) for value in values]
     try:
         return arrow.array(values, arrow_type(arrow, kind))
     except (arrow.ArrowException, OverflowError):
@@ -141,7 +143,7 @@ def _decimal(value: int | float | Decimal) -> Decimal:
 
 def _decimal_type(numbers: Iterable[Decimal]) -> str:
     """Return a decimal type for the numbers, ignoring those that have more digits than any can hold."""
-    sizes = [(max(one.adjusted() + 1, 0), _scale(one)) for one in numbers if one.is_finite()]
+    sizes = [(max(number.adjusted() + 1, 0), _scale(number)) for number in numbers if number.is_finite()]
     sizes = [size for size in sizes if sum(size) <= PRECISION] or [(0, 0)]
     digits, scale = map(max, zip(*sizes, strict=True))
     return f"{DECIMAL}{min(max(scale, SCALE_MIN), PRECISION - digits)}"

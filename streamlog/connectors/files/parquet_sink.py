@@ -133,8 +133,8 @@ class ParquetFormat:
         folders = self._folders(records, rows, refused)
         typed = [
             (index, types)
-            for index, one in enumerate(records)
-            if one.headers and (types := types_of(one.headers))
+            for index, record in enumerate(records)
+            if record.headers and (types := types_of(record.headers))
         ]
         arrays = {}
         shapes = dict.fromkeys(map(tuple, rows))  # usually only a few

@@ -78,7 +78,9 @@ class PatternRecords:
         self, content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
         records, size = self._split(content, headers, takes_line, takes_record)
-        rows = {index: row for index, one in enumerate(records) if (row := self._parse(one.value or b""))}
+        rows = {
+            index: row for index, record in enumerate(records) if (row := self._parse(record.value or b""))
+        }
         if rows:
             for (index, row), types in zip(rows.items(), self._types(list(rows.values())), strict=True):
                 typed = (*headers, (HEADER, types)) if types else headers

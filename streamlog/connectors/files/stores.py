@@ -94,9 +94,9 @@ class Folder:
 
     def delete(self, name: str) -> None:
         path = os.path.join(self._path, name)
-        for one in (path, self._draft(path)):
+        for candidate in (path, self._draft(path)):
             with suppress(FileNotFoundError):
-                os.unlink(one)
+                os.unlink(candidate)
 
     def names(self, folder: str) -> list[str]:
         try:
@@ -167,12 +167,12 @@ class Bucket:
     def names(self, folder: str) -> list[str]:
         with self._at(folder) as (client, path):
             found = client.get_file_info(self._fs.FileSelector(path, allow_not_found=True))
-        return [f"{folder}/{one.base_name}" for one in found if one.is_file]
+        return [f"{folder}/{info.base_name}" for info in found if info.is_file]
 
     def walk(self) -> list[str]:
         with self._at("") as (client, path):
             selector = self._fs.FileSelector(path.rstrip("/"), allow_not_found=True, recursive=True)
-            return [one.path.removeprefix(path) for one in client.get_file_info(selector) if one.is_file]
+            return [info.path.removeprefix(path) for info in client.get_file_info(selector) if info.is_file]
 
 
 def _with_endpoint(url: str) -> str:

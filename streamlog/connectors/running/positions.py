@@ -88,8 +88,8 @@ def copy_position(cluster: Cluster, other: str, name: str) -> None:
         wait_until_stable(cluster, other)
     fields = {
         msgspec.json.encode([name, field, topic_id]): value
-        for (one, topic_id), found in (_folded(cluster) if TOPIC in cluster.topics else {}).items()
-        if one == other
+        for (stored_id, topic_id), found in (_folded(cluster) if TOPIC in cluster.topics else {}).items()
+        if stored_id == other
         for field, value in found.items()
     }
     if other in paused_connectors(cluster):
@@ -121,7 +121,11 @@ def wait_until_stable(cluster: Cluster, name: str) -> None:
             for tp, offset in stable.items():
                 uncommitted.seek(tp, offset)
             prefix = msgspec.json.encode([name])[:-1] + b","
-            hidden = {one.partition: one.offset for one in uncommitted if (one.key or b"").startswith(prefix)}
+            hidden = {
+                record.partition: record.offset
+                for record in uncommitted
+                if (record.key or b"").startswith(prefix)
+            }
         waiter = runtime_of(cluster).waiter()
         for polls in count():
             ends = committed.end_offsets(partitions)
@@ -156,7 +160,7 @@ def _records(
         consumer.assign([partition.topic_partition for partition in cluster.topic(TOPIC)])
         for record in consumer:
             key = msgspec.json.decode(record.key or b"[]")
-            if key and all(isinstance(one, str) for one in key):
+            if key and all(isinstance(part, str) for part in key):
                 yield key, record.value
 
 

@@ -61,7 +61,7 @@ def ask_workers(cluster: Cluster, request: dict[str, Any], ms_max: int = REPLY_M
     backend = backend_of(cluster)
     backend.check_usable()
     own = f"{os.getpid()}-"  # a forked child inherits the handlers, but not the workers' threads
-    local = {key: one for key, one in dict(_handlers.get(backend, {})).items() if key.startswith(own)}
+    local = {key: handler for key, handler in dict(_handlers.get(backend, {})).items() if key.startswith(own)}
     responses = [msgspec.to_builtins(handler(request), str_keys=True) for handler in local.values()]
     location = backend.directory.location
     if not backend.directory.in_memory and not location.startswith(KAFKA):

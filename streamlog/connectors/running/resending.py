@@ -87,7 +87,9 @@ def resend(
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
     cluster.topic(topic)  # raises if the topic does not exist
-    selected = None if offsets is None else _letters_at(cluster, topic, {_position(one) for one in offsets})
+    selected = (
+        None if offsets is None else _letters_at(cluster, topic, {_position(offset) for offset in offsets})
+    )
     run, runtime = _Run(cluster, topic, to, skip), runtime_of(cluster)
     while True:
         try:
@@ -98,8 +100,8 @@ def resend(
             return Resent(dict(run.topics), run.skipped)
         except StreamlogError as error:
             if not any(
-                isinstance(one, (ProducerFencedError, InvalidProducerEpochError))
-                for one in (error, error.__cause__)
+                isinstance(cause, (ProducerFencedError, InvalidProducerEpochError))
+                for cause in (error, error.__cause__)
             ):
                 raise
         runtime.waiter().wait(1 + runtime.random.randrange(RETRY_MS_MAX))
@@ -138,7 +140,7 @@ def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
     progress = _Progress(cluster, topic)
     with _reader(cluster, topic) as consumer:
         progress.seek(consumer)
-        yield from (one for one in consumer if not progress.is_resent(one.partition, one.offset))
+        yield from (letter for letter in consumer if not progress.is_resent(letter.partition, letter.offset))
 
 
 class _Progress:
@@ -191,7 +193,11 @@ class _Run:
                 done, originals, failure = self._restored(letters, progress)
                 for letter in reversed(letters[len(done) :]):
                     consumer.seek((letter.topic, letter.partition), letter.offset)
-                passed = [progress.key(one) for one in done if (one.partition, one.offset) in progress.marked]
+                passed = [
+                    progress.key(letter)
+                    for letter in done
+                    if (letter.partition, letter.offset) in progress.marked
+                ]
                 if done:
                     self._commit(producer, consumer, originals, [(key, None) for key in passed])
                 if failure is not None:
@@ -200,7 +206,7 @@ class _Run:
     def send_selected(self, producer: Producer, letters: list[Record]) -> None:
         """Send the given letters, or none if one of them is unusable."""
         progress = _Progress(self._cluster, self._topic)
-        pending = [one for one in letters if not progress.is_resent(one.partition, one.offset)]
+        pending = [letter for letter in letters if not progress.is_resent(letter.partition, letter.offset)]
         _, originals, failure = self._restored(pending, progress)
         if failure is not None:
             raise failure
@@ -208,7 +214,9 @@ class _Run:
             DerivedTopics(self._cluster, [self._topic]).ensure(_marks_topic(self._topic), 1, COMPACTED)
         for start in range(0, len(pending), BATCH_RECORDS_MAX):
             batch = slice(start, start + BATCH_RECORDS_MAX)
-            marks: list[tuple[bytes, bytes | None]] = [(progress.key(one), b"true") for one in pending[batch]]
+            marks: list[tuple[bytes, bytes | None]] = [
+                (progress.key(letter), b"true") for letter in pending[batch]
+            ]
             self._commit(producer, None, originals[batch], marks)
 
     def _restored(

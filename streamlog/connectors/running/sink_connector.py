@@ -280,7 +280,7 @@ class SinkConnector(Connector):
         self._has_new_members = True
         self._is_retryable = False
         gone = set(partitions)
-        self._batch = [one for one in self._batch if (one.topic, one.partition) not in gone]
+        self._batch = [record for record in self._batch if (record.topic, record.partition) not in gone]
 
     def _write(self, records: list[Record], letters: Producer | None, may_wait: bool = False) -> bool:
         """Pass a batch to the sink. Return False if `may_wait` is set and the sink needs more records."""
@@ -346,13 +346,15 @@ class SinkConnector(Connector):
                 self._refuse(letters, refused, PUT)
                 gone = {id(record) for record, _ in refused}
                 made = [
-                    one for one, original in zip(made, originals, strict=True) if id(original) not in gone
+                    transformed
+                    for transformed, original in zip(made, originals, strict=True)
+                    if id(original) not in gone
                 ]
                 originals = [original for original in originals if id(original) not in gone]
 
     def _refuse(self, letters: Producer | None, refused: list[Refusal], stage: str) -> None:
         """Report rejected records and flush their dead letters before any later position is stored."""
-        new = [one for one in refused if _place_of(one[0]) not in self._refused]
+        new = [rejection for rejection in refused if _place_of(rejection[0]) not in self._refused]
         if new:
             self.refusals.check(new, stage)
             for record, error in new:

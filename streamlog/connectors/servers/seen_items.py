@@ -31,7 +31,7 @@ class SeenItems:
         self._fields: dict[int, list[str]] = dict(
             sorted((int(name.partition(" ")[2] or 0), list(position.pop(name))) for name in names)
         )
-        self._all = {one for digests in self._fields.values() for one in digests}
+        self._all = {digest for digests in self._fields.values() for digest in digests}
         self._listed: set[str] = set()  # since the last call to `prune`
 
     def add(self, item: str) -> bool:
@@ -57,10 +57,11 @@ class SeenItems:
         kept = max(UNLISTED_MIN, len(listed)) if keep_unlisted else 0
         if len(self._all) - len(listed) <= 2 * kept:
             return
-        unlisted = [one for digests in self._fields.values() for one in digests if one not in listed]
+        unlisted = [digest for digests in self._fields.values() for digest in digests if digest not in listed]
         self._all.difference_update(unlisted[: len(unlisted) - kept])
         remaining = {
-            number: [one for one in digests if one in self._all] for number, digests in self._fields.items()
+            number: [digest for digest in digests if digest in self._all]
+            for number, digests in self._fields.items()
         }
         self._fields = {number: digests for number, digests in remaining.items() if digests}
 

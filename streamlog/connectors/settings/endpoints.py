@@ -217,15 +217,17 @@ def _factory(place: str, is_source: bool) -> Callable[..., Any]:
     """Return the source or sink factory for an external endpoint. Raise `ConfigError` if there is none."""
     scheme, mark, rest = place.partition("://")
     scheme, path = (scheme.partition("+")[0], rest.partition("?")[0]) if mark else ("", place)
-    known = [one for one in OUTSIDE if (one.source if is_source else one.sink) is not None]
-    for one in known:
-        if scheme in one.schemes and path.endswith(one.endings):
-            factory = one.source if is_source else one.sink
+    known = [
+        endpoint for endpoint in OUTSIDE if (endpoint.source if is_source else endpoint.sink) is not None
+    ]
+    for endpoint in known:
+        if scheme in endpoint.schemes and path.endswith(endpoint.endings):
+            factory = endpoint.source if is_source else endpoint.sink
             assert factory is not None
             return factory
     raise ConfigError(
         f"{without_passwords(place)}: allowed {'to read from' if is_source else 'to write to'}: "
-        f"{', '.join(dict.fromkeys(one.syntax for one in known))}",
+        f"{', '.join(dict.fromkeys(endpoint.syntax for endpoint in known))}",
         option="url",
     )
 

@@ -100,7 +100,7 @@ def _topics(name: str, config: Config) -> list[str]:
 
 
 def _split(text: str) -> list[str]:
-    return [one.strip() for one in text.split(",") if one.strip()]
+    return [item.strip() for item in text.split(",") if item.strip()]
 
 
 # -- connector classes ---------------------------------------------------------------------------------------
@@ -193,7 +193,7 @@ def _bucket_sink(name: str, config: Config) -> list[Step]:
     given = {"region": region, "endpoint_override": endpoint, "scheme": scheme}
     query = urlencode({option: value for option, value in given.items() if value})
     key, secret = (
-        quote(config.get(f"aws.{one}", ""), safe="") for one in ("access.key.id", "secret.access.key")
+        quote(config.get(f"aws.{option}", ""), safe="") for option in ("access.key.id", "secret.access.key")
     )
     place = f"{_required(name, config, 's3.bucket.name')}/{config.get('topics.dir', 'topics')}"
     credentials = f"{key}:{secret}@" if key else ""
@@ -216,7 +216,7 @@ def _http_sink(name: str, config: Config) -> list[Step]:
     if "${" in url:
         raise ConfigError(f"{name}: {url} depends on the record; supported: one URL", option="http.api.url")
     separator = config.get("header.separator", "|")
-    headers = [one.partition(":") for one in config.get("headers", "").split(separator) if one]
+    headers = [header.partition(":") for header in config.get("headers", "").split(separator) if header]
     given = {header.strip(): value.strip() for header, _, value in headers}
     if config.get("http.headers.authorization"):
         given["Authorization"] = config["http.headers.authorization"]

@@ -38,9 +38,9 @@ def filled(value: Any, where: str) -> Any:
         ConfigError: A placeholder cannot be resolved.
     """
     if isinstance(value, dict):
-        return {name: filled(one, where) for name, one in value.items()}
+        return {name: filled(item, where) for name, item in value.items()}
     if isinstance(value, list):
-        return [filled(one, where) for one in value]
+        return [filled(item, where) for item in value]
     if not isinstance(value, str):
         return value
 

@@ -44,17 +44,17 @@ def read_settings(path: FilePath) -> list[Step]:
     found = _read(name)
     listed = found if isinstance(found, list) else [found]
     steps: list[Step] = []
-    for one in listed:
-        if not isinstance(one, dict):
+    for entry in listed:
+        if not isinstance(entry, dict):
             raise ConfigError(f"{name}: expected one table per connector", option="file")
-        if CLASS in one:
-            one = {"name": one.get("name") or os.path.basename(name).partition(".")[0], "config": one}
-        if isinstance(one.get("config"), dict) and CLASS in one["config"]:
-            called = str(one.get("name", one["config"].get("name", "")))
-            config = {option: _text(value) for option, value in one["config"].items()}
+        if CLASS in entry:
+            entry = {"name": entry.get("name") or os.path.basename(name).partition(".")[0], "config": entry}
+        if isinstance(entry.get("config"), dict) and CLASS in entry["config"]:
+            called = str(entry.get("name", entry["config"].get("name", "")))
+            config = {option: _text(value) for option, value in entry["config"].items()}
             steps += steps_of(called, filled(config, f"{name}: {called}"))
             continue
-        steps += [_step(name, called, options) for called, options in one.items()]
+        steps += [_step(name, called, options) for called, options in entry.items()]
     if not steps:
         raise ConfigError(f"{name} defines no connectors", option="file")
     return steps
@@ -62,7 +62,7 @@ def read_settings(path: FilePath) -> list[Step]:
 
 def _step(file: str, name: str, options: Any) -> Step:
     ends = [options.get(end) for end in ("from", "to")] if isinstance(options, dict) else [None]
-    is_listed = isinstance(ends[0], list) and ends[0] and all(isinstance(one, str) for one in ends[0])
+    is_listed = isinstance(ends[0], list) and ends[0] and all(isinstance(item, str) for item in ends[0])
     if not (isinstance(ends[0], str) or is_listed) or not isinstance(ends[-1], str):
         raise ConfigError(f'{file}: {name} needs from = "..." and to = "..."', option=name)
     given = filled(options, f"{file}: {name}")

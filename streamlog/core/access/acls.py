@@ -143,11 +143,11 @@ def check_acl(acl: Acl) -> None:
         (Permission, acl.permission),
         (PatternType, acl.pattern_type),
     ):
-        allowed = [one for one in kind if one.name not in ("ANY", "MATCH")]
+        allowed = [member for member in kind if member.name not in ("ANY", "MATCH")]
         if value not in allowed:
             raise InvalidRequestError(
                 f"invalid {kind.__name__} {value} in an ACL; valid values: "
-                + ", ".join(f"{one.name} {one.value}" for one in allowed)
+                + ", ".join(f"{member.name} {member.value}" for member in allowed)
             )
 
 
@@ -176,6 +176,6 @@ def decide_delete(
 
     Every filter is applied to the ACLs as they were before the request.
     """
-    found = [[acl for acl in sorted(image.acls) if one.matches(acl)] for one in filters]
+    found = [[acl for acl in sorted(image.acls) if acl_filter.matches(acl)] for acl_filter in filters]
     deleted = sorted({acl for acls in found for acl in acls})
     return [AclsChanged([], deleted)] if deleted else [], found

@@ -108,7 +108,7 @@ class Authorizer:
         ]
         denied = [acl for acl in applicable if acl.permission == Permission.DENY]
         return any(
-            not any(_covers_all_of(one, acl) for one in denied)
+            not any(_covers_all_of(denial, acl) for denial in denied)
             for acl in applicable
             if acl.permission == Permission.ALLOW
         )

@@ -35,16 +35,16 @@ def decide_alter(
     A user's changes are applied together or not at all. `deleted` holds (user, mechanism) pairs.
     """
     errors: dict[str, StreamlogError | None] = {}
-    named = Counter([*deleted, *((one.user, one.mechanism) for one in upserted)])
+    named = Counter([*deleted, *((credential.user, credential.mechanism) for credential in upserted)])
     for (user, mechanism), times in named.items():
         if errors.get(user) is None:
             errors[user] = _name_error(user, mechanism, times)
     for user, mechanism in deleted:
         if errors[user] is None and (user, mechanism) not in image.scram_credentials:
             errors[user] = ResourceNotFoundError(f"user {user!r} has no credentials for {mechanism}")
-    for one in upserted:
-        errors[one.user] = errors[one.user] or _credential_error(one)
-    upserted = [one for one in upserted if errors[one.user] is None]
+    for credential in upserted:
+        errors[credential.user] = errors[credential.user] or _credential_error(credential)
+    upserted = [credential for credential in upserted if errors[credential.user] is None]
     deleted = [key for key in deleted if errors[key[0]] is None]
     return [ScramCredentialsChanged(upserted, deleted)] if upserted or deleted else [], errors
 
@@ -63,14 +63,14 @@ def _name_error(user: str, mechanism: str, times: int) -> StreamlogError | None:
     return None
 
 
-def _credential_error(one: ScramCredential) -> StreamlogError | None:
-    if not ITERATIONS_MIN <= one.iterations <= ITERATIONS_MAX:
+def _credential_error(credential: ScramCredential) -> StreamlogError | None:
+    if not ITERATIONS_MIN <= credential.iterations <= ITERATIONS_MAX:
         return UnacceptableCredentialError(
-            f"invalid iteration count {one.iterations}: expected {ITERATIONS_MIN} to {ITERATIONS_MAX}"
+            f"invalid iteration count {credential.iterations}: expected {ITERATIONS_MIN} to {ITERATIONS_MAX}"
         )
-    if not one.salt or len(one.stored_key) != KEY_BYTES[one.mechanism]:
+    if not credential.salt or len(credential.stored_key) != KEY_BYTES[credential.mechanism]:
         return UnacceptableCredentialError(
-            f"{one.mechanism} requires a salt and a salted password of {KEY_BYTES[one.mechanism]} bytes"
+            f"{credential.mechanism} requires a salt and a salted password of {KEY_BYTES[credential.mechanism]} bytes"
         )
     return None
 
@@ -78,8 +78,8 @@ def _credential_error(one: ScramCredential) -> StreamlogError | None:
 def describe(image: ClusterImage, users: Iterable[str]) -> dict[str, list[ScramCredential] | StreamlogError]:
     """Return each user's credentials or an error. If `users` is empty, return those of all users."""
     found: dict[str, list[ScramCredential]] = {}
-    for (user, _), one in sorted(image.scram_credentials.items()):
-        found.setdefault(user, []).append(one)
+    for (user, _), credential in sorted(image.scram_credentials.items()):
+        found.setdefault(user, []).append(credential)
     results: dict[str, list[ScramCredential] | StreamlogError] = {}
     for user, times in Counter(users).items():
         if times > 1:

@@ -77,7 +77,7 @@ def fold_quotas(
     changed: Sequence[ClientQuotas], former: dict[tuple[str | None, str | None], dict[str, float]]
 ) -> dict[tuple[str | None, str | None], dict[str, float]]:
     """Return the updated quotas by (user, client id), as a new dict so that readers are not affected."""
-    after = former | {(one.user, one.client_id): one.limits for one in changed}
+    after = former | {(quota.user, quota.client_id): quota.limits for quota in changed}
     return {entity: limits for entity, limits in after.items() if limits}
 
 
@@ -85,7 +85,7 @@ def fold_credentials(
     change: ScramCredentialsChanged, former: dict[tuple[str, str], ScramCredential]
 ) -> dict[tuple[str, str], ScramCredential]:
     """Return the updated credentials by (user, mechanism), as a new dict so that readers are not affected."""
-    after = former | {(one.user, one.mechanism): one for one in change.upserted}
+    after = former | {(credential.user, credential.mechanism): credential for credential in change.upserted}
     for key in change.deleted:
         after.pop(key, None)
     return after

@@ -204,7 +204,7 @@ def _tombstone_held(draft: GroupDraft, held: HeldRecords, matches: Callable[[Top
     """Write tombstones for matching held offsets, so that the transaction's commit cannot apply them."""
     decoded = [decode_key(key) for key in sorted(held.keys())]
     draft.tombstone_offsets(
-        [one.partition for one in decoded if isinstance(one, OffsetKey) and matches(one.partition)]
+        [key.partition for key in decoded if isinstance(key, OffsetKey) and matches(key.partition)]
     )
 
 

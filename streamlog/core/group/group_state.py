@@ -240,7 +240,7 @@ class GroupState(msgspec.Struct):
         # This runs for every join of a large group, so try each member's preferred protocol first. Most
         # members prefer the same one.
         return any(
-            all(one.protocols[0][0] == name or one.supports(name) for one in self.members.values())
+            all(member.protocols[0][0] == name or member.supports(name) for member in self.members.values())
             for name, _ in protocols
         )
 
@@ -409,12 +409,14 @@ class GroupView(msgspec.Struct, frozen=True, gc=False):
 
     def holder_of(self, group_instance_id: str) -> str | None:
         """Return the member id of a static member, or None if there is no such member."""
-        found = (one.member_id for one in self.members if one.group_instance_id == group_instance_id)
+        found = (member.member_id for member in self.members if member.group_instance_id == group_instance_id)
         return next(found, None)
 
     def owners(self) -> dict[TopicPartition, MemberView]:
         """Return the member that each partition is assigned to. Valid only for consumer groups."""
-        return {tp: one for one in self.members for tp in decode_assignment(one.assignment).partitions}
+        return {
+            tp: member for member in self.members for tp in decode_assignment(member.assignment).partitions
+        }
 
     @classmethod
     def of(cls, group_id: str, group: GroupState) -> GroupView:

@@ -89,7 +89,7 @@ class HeldRecords:
             for producer_id, held in self._held.items()
             for key, (order, value) in held.items()
         ]
-        for _, producer_id, key, value in sorted(every, key=lambda one: one[0]):
+        for _, producer_id, key, value in sorted(every, key=lambda held: held[0]):
             yield producer_id, key, value
 
 

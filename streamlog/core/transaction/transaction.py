@@ -261,7 +261,7 @@ def with_partitions(
 
 def joined(known: TransactionState, partitions: Iterable[tuple[str, int]], wall_ms: int) -> TransactionState:
     """Add partitions like `with_partitions`, for a producer that `writing` has already checked."""
-    missing = [TopicPartition(*one) for one in partitions if one not in known.partitions]
+    missing = [TopicPartition(*partition) for partition in partitions if partition not in known.partitions]
     started_ms = known.started_ms
     if known.state is not State.ONGOING:
         check_transition(VALID_PREVIOUS, known.state, State.ONGOING)

@@ -94,9 +94,9 @@ class TransactionMachine(Machine):
         """
         known, name = self.state, self.transactional_id
         producer_id, epoch = event.producer_id, event.producer_epoch
-        for one in joining:
+        for request in joining:
             assert known is not None, name
-            known = rules.joined(known, one.partitions, wall_ms)
+            known = rules.joined(known, request.partitions, wall_ms)
         if event.offsets and (known is None or known.state is not State.ONGOING):
             is_retry = known is not None and known.producer_epoch - 1 == epoch
             if not is_retry:

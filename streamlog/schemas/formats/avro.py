@@ -91,14 +91,16 @@ class AvroSchema(Parsed, Codec):
             if type(definition.get("size")) is not int or definition["size"] < 0:
                 raise invalid(f'fixed {name} needs a "size" in bytes')
             return
-        names = definition.get("symbols") if kind == "enum" else [one["name"] for one in definition["fields"]]
+        names = (
+            definition.get("symbols") if kind == "enum" else [field["name"] for field in definition["fields"]]
+        )
         if not isinstance(names, list):
             raise invalid(f'enum {name} needs a list of "symbols"')
         seen = set()
-        for one in names:
-            if not isinstance(one, str) or one in seen or not NAME.fullmatch(one):
-                raise invalid(f"the name {one!r:.80} in {name} is invalid or appears twice")
-            seen.add(one)
+        for symbol in names:
+            if not isinstance(symbol, str) or symbol in seen or not NAME.fullmatch(symbol):
+                raise invalid(f"the name {symbol!r:.80} in {name} is invalid or appears twice")
+            seen.add(symbol)
         for field in definition["fields"] if kind == "record" else ():
             self._check_node(field["type"])
 

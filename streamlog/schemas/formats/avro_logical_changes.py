@@ -14,9 +14,9 @@ def logical_changes(new_root: Any, new_named: Named, old_root: Any, old_named: N
     seen: set[tuple[str, str]] = set()
 
     def changes(new_node: Any, old_node: Any, path: str) -> Iterator[str]:
-        olds = [definition_of(one, old_named) for one in _branches(old_node)]
-        for new in (definition_of(one, new_named) for one in _branches(new_node)):
-            for old in (one for one in olds if _family(one) == _family(new)):
+        olds = [definition_of(branch, old_named) for branch in _branches(old_node)]
+        for new in (definition_of(branch, new_named) for branch in _branches(new_node)):
+            for old in (candidate for candidate in olds if _family(candidate) == _family(new)):
                 yield from compared(new, old, path)
 
     def compared(new: dict[str, Any], old: dict[str, Any], path: str) -> Iterator[str]:
@@ -28,7 +28,12 @@ def logical_changes(new_root: Any, new_named: Named, old_root: Any, old_named: N
             before = {field["name"]: field["type"] for field in old["fields"]}
             for field in new["fields"]:
                 name = next(
-                    (one for one in (field["name"], *field.get("aliases", ())) if one in before), None
+                    (
+                        candidate
+                        for candidate in (field["name"], *field.get("aliases", ()))
+                        if candidate in before
+                    ),
+                    None,
                 )
                 if name is not None:
                     yield from changes(field["type"], before[name], f"{path}.{field['name']}")

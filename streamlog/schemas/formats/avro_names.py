@@ -83,7 +83,7 @@ def _name(schema: Any, what: str) -> str:
 
 def _strings(schema: dict[str, Any], key: str) -> list[str]:
     found = schema.get(key, [])
-    if not isinstance(found, list) or not all(isinstance(one, str) for one in found):
+    if not isinstance(found, list) or not all(isinstance(item, str) for item in found):
         raise invalid(f'"{key}" of {schema["name"]} must be a list of strings')
     return found
 

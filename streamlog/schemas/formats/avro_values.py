@@ -312,9 +312,9 @@ class Checkers:
                 raise unexpected("a string of the characters U+0000 to U+00FF", given)
             return given.encode("latin-1")
         if kind == "array" and isinstance(given, list):
-            return [self.default(definition["items"], one) for one in given]
+            return [self.default(definition["items"], item) for item in given]
         if kind == "map" and isinstance(given, dict):
-            return {key: self.default(definition["values"], one) for key, one in given.items()}
+            return {key: self.default(definition["values"], item) for key, item in given.items()}
         if kind == "record" and isinstance(given, dict):
             present = [field for field in definition["fields"] if field["name"] in given]
             return {field["name"]: self.default(field["type"], given[field["name"]]) for field in present}
@@ -365,8 +365,10 @@ class JsonCheckers(Checkers):
     def _union(self, nodes: list[Any]) -> Convert:
         check, names = super()._union(nodes), set(map(branch_name, nodes))
         definitions = [definition_of(node, self._named) for node in nodes]
-        has_text = any(one["type"] == "string" and "logicalType" not in one for one in definitions)
-        has_bytes = any(one["type"] in ("bytes", "fixed") for one in definitions)
+        has_text = any(
+            definition["type"] == "string" and "logicalType" not in definition for definition in definitions
+        )
+        has_bytes = any(definition["type"] in ("bytes", "fixed") for definition in definitions)
         has_floats = bool(names & {"double", "float"}) and not any(map(is_decimal, definitions))
 
         def check_union(value: Any) -> Any:
@@ -397,8 +399,8 @@ def _map(check: Convert) -> Convert:
             raise unexpected("a dict", value)
         checked = {}
         try:
-            for key, one in value.items():
-                checked[_string(key)] = check(one)
+            for key, item in value.items():
+                checked[_string(key)] = check(item)
         except Misfit as error:
             raise error.within(str(key)) from None
         return checked

@@ -75,10 +75,12 @@ class Comparison:
         count = len(self._known)
         self._known[pair] = []  # a recursive schema is compatible unless another part of it is not
         found = (
-            [] if False in written else [one for part in read for one in self._implied(written, part, path)]
+            []
+            if False in written
+            else [problem for part in read for problem in self._implied(written, part, path)]
         )
         if found:  # what was concluded under that assumption is void
-            for other in [one for one in list(self._known)[count:] if not self._known[one]]:
+            for other in [pair for pair in list(self._known)[count:] if not self._known[pair]]:
                 del self._known[other]
             self._known[pair] = found
         return found
@@ -95,14 +97,18 @@ class Comparison:
                 parts += [plain] if plain else []
                 parts += [{key: node[key]} for key in ("anyOf", "oneOf") if key in node]
                 inner = [self._targets[id(node)]] if id(node) in self._targets else []
-                parts += [part for one in (*inner, *node.get("allOf", ())) for part in list(self._parts(one))]
+                parts += [
+                    part
+                    for subschema in (*inner, *node.get("allOf", ()))
+                    for part in list(self._parts(subschema))
+                ]
         return self._conjuncts[id(node)][1]
 
     def _implied(self, written: list[Any], part: Any, path: str) -> list[str]:
         """Return no problems if one of the writer's conditions implies a condition of the reader."""
         if part is False:
             return [f"{at(path)} is not allowed (TYPE_CHANGED)"]
-        attempts = [self._of_parts(one, part, path) for one in written or [{}]]
+        attempts = [self._of_parts(old_part, part, path) for old_part in written or [{}]]
         return min(attempts, key=_distance)
 
     def _of_parts(self, writer: Node, reader: Node, path: str) -> list[str]:
@@ -110,14 +116,14 @@ class Comparison:
         if written is not None:
             if "anyOf" in writer and "oneOf" in reader and len(written) > 1:
                 return [f"{at(path)} changes from anyOf to oneOf (COMBINED_TYPE_CHANGED)"]
-            return [one for branch in written for one in self.problems(branch, reader, path)]
+            return [problem for branch in written for problem in self.problems(branch, reader, path)]
         if read is None:
             return list(self._of_keywords(writer, reader, path))
         if isinstance(writer.get("type"), list) and len(writer["type"]) > 1:
             return [
-                one
+                problem
                 for name in writer["type"]
-                for one in self.problems({**writer, "type": name}, reader, path)
+                for problem in self.problems({**writer, "type": name}, reader, path)
             ]
         return min((self.problems(writer, branch, path) for branch in read), key=_distance)
 
@@ -134,7 +140,7 @@ class Comparison:
             values = _values(writer)
             if values is None:
                 yield f"{at(path)} is restricted to a list of values (ENUM_ARRAY_NARROWED)"
-            elif missing := [one for one in values if one not in wanted]:
+            elif missing := [value for value in values if value not in wanted]:
                 yield f"{at(path)} can be {', '.join(missing):.200}, which the enum lacks (ENUM_ARRAY_NARROWED)"
         yield from _of_limits(writer, reader, types, path)
         if "not" in reader and ("not" not in writer or self.problems(reader["not"], writer["not"], path)):
@@ -148,10 +154,10 @@ class Comparison:
         if "array" in types:
             yield from self._of_arrays(writer, reader, path)
 
-    def _is_same(self, one: Any, other: Any, path: str) -> bool:
-        if isinstance(one, str) or isinstance(other, str):
-            return bool(one == other)
-        return not self.problems(one, other, path) and not self.problems(other, one, path)
+    def _is_same(self, first: Any, other: Any, path: str) -> bool:
+        if isinstance(first, str) or isinstance(other, str):
+            return bool(first == other)
+        return not self.problems(first, other, path) and not self.problems(other, first, path)
 
     def _of_objects(self, writer: Node, reader: Node, path: str) -> Iterator[str]:
         written, read = writer.get("properties", {}), reader.get("properties", {})
@@ -159,9 +165,9 @@ class Comparison:
             inner = f"{path}.{name}"
             before, after = _property(writer, name), _property(reader, name)
             found = [
-                one
+                problem
                 for part in after
-                for one in min((self.problems(old, part, inner) for old in before), key=len)
+                for problem in min((self.problems(old, part, inner) for old in before), key=len)
             ]
             if found and name not in written and not any(map(self._parts, before)):
                 yield (
@@ -221,7 +227,7 @@ class Comparison:
 
 def _distance(problems: list[str]) -> tuple[bool, int]:
     """Rank the explanations of alternatives. One of a different type is the least informative."""
-    return any(one.endswith("(TYPE_CHANGED)") for one in problems), len(problems)
+    return any(problem.endswith("(TYPE_CHANGED)") for problem in problems), len(problems)
 
 
 def _without_unevaluated(plain: Node) -> Node:
@@ -252,7 +258,11 @@ def _values(node: Node) -> list[str] | None:
 
 def _property(node: Node, name: str) -> list[Any]:
     """Return the schemas that apply to a property."""
-    found = [one for pattern, one in node.get("patternProperties", {}).items() if _matches(pattern, name)]
+    found = [
+        subschema
+        for pattern, subschema in node.get("patternProperties", {}).items()
+        if _matches(pattern, name)
+    ]
     if name in node.get("properties", ()):
         found.append(node["properties"][name])
     return found or [node.get("additionalProperties", True)]

@@ -167,22 +167,32 @@ class JsonSchema(Parsed, Codec):
         if not isinstance(node, dict) or depth > 8:
             return [{}]
         if id(node) not in self._expanded:
-            groups = [[one] for one in node.get("allOf", ())]
+            groups = [[subschema] for subschema in node.get("allOf", ())]
             groups += [node[key] for key in ("anyOf", "oneOf") if node.get(key)]
             groups += [[self.targets[id(node)]]] if id(node) in self.targets else []
             found = _by_type(node)
             for branches in groups:
-                others = [one for branch in branches for one in self._alternatives(branch, depth + 1)]
+                others = [
+                    alternative
+                    for branch in branches
+                    for alternative in self._alternatives(branch, depth + 1)
+                ]
                 if len(found) * len(others) > _ALTERNATIVES_MAX:
                     break
-                found = [both for one in found for other in others if (both := _both(one, other)) is not None]
+                found = [
+                    both for first in found for other in others if (both := _both(first, other)) is not None
+                ]
             self._expanded.setdefault(id(node), found or [{}])
         return self._expanded[id(node)]
 
     def _shape(self, node: Any, enclosing: tuple[int, ...], budget: list[int]) -> TypeShape:
-        alternatives = [one for one in self._alternatives(node) if one.get("type") != "null"]
-        shapes = [self._shape_of_type(one, enclosing, budget) for one in alternatives]
-        return TypeShape("double") if {one.kind for one in shapes} == {"long", "double"} else either(shapes)
+        alternatives = [
+            alternative for alternative in self._alternatives(node) if alternative.get("type") != "null"
+        ]
+        shapes = [self._shape_of_type(alternative, enclosing, budget) for alternative in alternatives]
+        return (
+            TypeShape("double") if {shape.kind for shape in shapes} == {"long", "double"} else either(shapes)
+        )
 
     def _shape_of_type(
         self, node: dict[str, Any], enclosing: tuple[int, ...], budget: list[int]
@@ -199,7 +209,8 @@ class JsonSchema(Parsed, Codec):
         if not properties:
             return TypeShape("map" if name == "object" else "array", self._shape(child, enclosing, budget))
         fields = [
-            self._field(key, one, self._shape(one, enclosing, budget)) for key, one in properties.items()
+            self._field(key, subschema, self._shape(subschema, enclosing, budget))
+            for key, subschema in properties.items()
         ]
         return TypeShape("record", fields=tuple(fields))
 
@@ -210,7 +221,9 @@ class JsonSchema(Parsed, Codec):
                 default = convert(decode_exactly(_encode(default)))
             except Misfit:
                 default = None
-        is_nullable = any(one.get("type", "null") == "null" for one in self._alternatives(node))
+        is_nullable = any(
+            alternative.get("type", "null") == "null" for alternative in self._alternatives(node)
+        )
         return Field(name, shape, default, is_nullable)
 
 
@@ -219,16 +232,16 @@ def _by_type(node: dict[str, Any]) -> list[dict[str, Any]]:
     types = node.get("type")
     if types is None and (values := [node["const"]] if "const" in node else node.get("enum")):
         types = list(dict.fromkeys(_TYPE_NAMES.get(type(value)) for value in values))
-    return [{**node, "type": one} for one in types] if isinstance(types, list) else [node]
+    return [{**node, "type": type_name} for type_name in types] if isinstance(types, list) else [node]
 
 
-def _both(one: dict[str, Any], other: dict[str, Any]) -> dict[str, Any] | None:
+def _both(first: dict[str, Any], other: dict[str, Any]) -> dict[str, Any] | None:
     """Merge two schemas that a value must both match. Return None if their types exclude each other."""
-    types = {one.get("type"), other.get("type")} - {None}
+    types = {first.get("type"), other.get("type")} - {None}
     if len(types) > 1 and types != {"integer", "number"}:
         return None
-    merged = {**other, **one, **({"type": min(types, key=str)} if types else {})}
-    own, more = one.get("properties"), other.get("properties")
+    merged = {**other, **first, **({"type": min(types, key=str)} if types else {})}
+    own, more = first.get("properties"), other.get("properties")
     if own and more:
         typed = {name: schema for name, schema in more.items() if not _has_type(own.get(name))}
         merged["properties"] = {**own, **typed}
@@ -268,10 +281,12 @@ def _children(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the schemas that are directly inside a schema."""
     for keyword, value in node.items():
         if keyword in _OF_NAMED_SCHEMAS and isinstance(value, dict):
-            yield from (one for one in value.values() if isinstance(one, dict))
+            yield from (subschema for subschema in value.values() if isinstance(subschema, dict))
         elif keyword in _OF_SCHEMAS:
             yield from (
-                one for one in (value if isinstance(value, list) else [value]) if isinstance(one, dict)
+                subschema
+                for subschema in (value if isinstance(value, list) else [value])
+                if isinstance(subschema, dict)
             )
 
 

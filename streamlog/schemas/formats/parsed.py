@@ -86,7 +86,9 @@ def loaded(text: str, what: str) -> Any:
     level = [document]
     for _ in range(NESTING_MAX + 1):
         containers = [
-            one.values() if type(one) is dict else one for one in level if type(one) in (dict, list)
+            container.values() if type(container) is dict else container
+            for container in level
+            if type(container) in (dict, list)
         ]
         if not containers:
             return document

@@ -28,8 +28,8 @@ class ProtobufSchema(Parsed):
             known.setdefault(name, file_of(name, other, known))
         file, pool = file_of(FILE_NAME, text, known), DescriptorPool()
         try:
-            for one in (*imported(file.dependency, known, {}).values(), file):
-                pool.AddSerializedFile(one.SerializeToString())
+            for descriptor in (*imported(file.dependency, known, {}).values(), file):
+                pool.AddSerializedFile(descriptor.SerializeToString())
             self.file = pool.FindFileByName(FILE_NAME)
             self._proto = File.FromString(self.file.serialized_pb)  # its type names are fully qualified
             self.text = printed(self._proto, pool)
@@ -56,7 +56,9 @@ class ProtobufSchema(Parsed):
         names = [self._proto.package] if self._proto.package else []
         for index in indexes:
             if index < len(messages) and messages[index].options.map_entry:
-                messages = [one for one in messages if not one.options.map_entry]  # Java does not count those
+                messages = [
+                    message for message in messages if not message.options.map_entry
+                ]  # Java does not count those
             if index >= len(messages):
                 raise ValueError(f"the schema has no message at the indexes {list(indexes)}")
             names.append(messages[index].name)

@@ -54,12 +54,12 @@ def message_problems(reader: Any, writer: Any, seen: set[tuple[str, str]]) -> It
             yield f"{_at(field)} is required, but may be absent from the data (REQUIRED_FIELD_ADDED)"
         if field.number in written:
             yield from _of_field(field, written[field.number], _at(field), seen)
-    for field in (one for one in writer.fields if one.number not in read):
+    for field in (field for field in writer.fields if field.number not in read):
         oneof = _oneof(field)
         if is_required(field):
             yield f"{_at(field)} is required in the data, but was removed (REQUIRED_FIELD_REMOVED)"
         elif oneof and (
-            oneof.name in reader.oneofs_by_name or any(one.number in read for one in oneof.fields)
+            oneof.name in reader.oneofs_by_name or any(field.number in read for field in oneof.fields)
         ):
             yield f"{_at(field)} was removed from the oneof {oneof.name} (ONEOF_FIELD_REMOVED)"
     for oneof in reader.oneofs:

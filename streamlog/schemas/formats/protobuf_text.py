@@ -110,10 +110,12 @@ class _Printer:
             yield from lines
         for enum in message.enum_type:
             yield from self._enum(enum)
-        for one in message.extension_range:
-            yield f"extensions {_range(one.start, one.end - 1, _NUMBER_MAX)}{self._brackets(one.options)};"
+        for extensions in message.extension_range:
+            numbers = _range(extensions.start, extensions.end - 1, _NUMBER_MAX)
+            yield f"extensions {numbers}{self._brackets(extensions.options)};"
         yield from self._reserved(
-            message, [_range(one.start, one.end - 1, _NUMBER_MAX) for one in message.reserved_range]
+            message,
+            [_range(reserved.start, reserved.end - 1, _NUMBER_MAX) for reserved in message.reserved_range],
         )
 
     def _members(
@@ -136,7 +138,7 @@ class _Printer:
         waiting = [name for name in positions if name not in generated]
 
         def declared_before(some: Sequence[Any] | None) -> Iterator[Lines]:
-            own = [positions[one.type_name] for one in some or () if one.type_name in generated]
+            own = [positions[field.type_name] for field in some or () if field.type_name in generated]
             limit = len(messages) if some is None else min(own, default=0)
             while waiting and positions[waiting[0]] < limit:
                 name = waiting.pop(0)
@@ -144,7 +146,7 @@ class _Printer:
                 yield _block(f"message {message.name}", self._message(name, message))
 
         def lines_of(some: Sequence[Any]) -> Lines:
-            return (line for one in some for line in self._field(one, generated.get(one.type_name)))
+            return (line for field in some for line in self._field(field, generated.get(field.type_name)))
 
         groups: dict[tuple[str, int], list[Any]] = {}
         for field in fields:
@@ -200,7 +202,9 @@ class _Printer:
         body = [
             *self._option_statements(enum.options),
             *(f"{value.name} = {value.number}{self._brackets(value.options)};" for value in enum.value),
-            *self._reserved(enum, [_range(one.start, one.end, _ENUM_MAX) for one in enum.reserved_range]),
+            *self._reserved(
+                enum, [_range(reserved.start, reserved.end, _ENUM_MAX) for reserved in enum.reserved_range]
+            ),
         ]
         return _block(f"enum {enum.name}", iter(body))
 

@@ -104,14 +104,20 @@ _WELL_KNOWN: Final[dict[str, _WellKnown]] = {
     "google.protobuf.Timestamp": _WellKnown(
         "timestamp",
         datetime,
-        lambda one: EPOCH + timedelta(0, one.seconds, one.nanos // 1000),
+        lambda message: EPOCH + timedelta(0, message.seconds, message.nanos // 1000),
         _write_timestamp,
     ),
     "google.type.Date": _WellKnown(
-        "date", date, lambda one: date(one.year, one.month, one.day) if one.ByteSize() else None, _write_date
+        "date",
+        date,
+        lambda message: date(message.year, message.month, message.day) if message.ByteSize() else None,
+        _write_date,
     ),
     "google.type.TimeOfDay": _WellKnown(
-        "time", time, lambda one: time(one.hours, one.minutes, one.seconds, one.nanos // 1000), _write_time
+        "time",
+        time,
+        lambda message: time(message.hours, message.minutes, message.seconds, message.nanos // 1000),
+        _write_time,
     ),
     "confluent.type.Decimal": _WellKnown("decimal", (Decimal, int), _read_decimal, _write_decimal),
     **{
@@ -174,8 +180,10 @@ class MessageCodec(Codec):
     def _field_reader(self, field: Any) -> Convert:
         name, get = field.name, attrgetter(field.name)
         if is_map(field):
-            read = self._element_reader(field.message_type.fields_by_name["value"]) or (lambda one: one)
-            return lambda message: {_key_text(key): read(one) for key, one in sorted(get(message).items())}
+            read = self._element_reader(field.message_type.fields_by_name["value"]) or (
+                lambda element: element
+            )
+            return lambda message: {_key_text(key): read(item) for key, item in sorted(get(message).items())}
         convert = self._element_reader(field)
         if is_repeated(field):
             return lambda message: list(get(message) if convert is None else map(convert, get(message)))
@@ -230,7 +238,7 @@ def _message_from_json(descriptor: Any, value: Any) -> Any:
 def _field_from_json(field: Any, value: Any) -> Any:
     if is_map(field) and isinstance(value, dict):
         element = field.message_type.fields_by_name["value"]
-        return {key: _field_from_json(element, one) for key, one in value.items()}
+        return {key: _field_from_json(element, item) for key, item in value.items()}
     if field.message_type is None:
         convert = partial(_scalar_from_json, _scalar_shape(field))
     else:
@@ -262,19 +270,19 @@ def _fill(message: Any, value: Any) -> None:
         return
     if not isinstance(value, Mapping):
         raise unexpected("a dict", value)
-    for name, one in value.items():
+    for name, item in value.items():
         field = descriptor.fields_by_name.get(name)
         if field is None:
             near = closest(str(name), list(descriptor.fields_by_name))
             hint = f"; did you mean {near!r}?" if near else ""
             raise Misfit(f"{descriptor.full_name} has no such field{hint}", str(name))
         try:
-            if one is not None:
-                _set(message, field, one)
+            if item is not None:
+                _set(message, field, item)
         except Misfit as error:
             raise error.within(name) from None
         except (TypeError, ValueError, json_format.ParseError) as error:
-            raise Misfit(f"{one!r:.60} does not fit: {error}", name) from None
+            raise Misfit(f"{item!r:.60} does not fit: {error}", name) from None
 
 
 def _set(message: Any, field: Any, value: Any) -> None:
@@ -285,21 +293,21 @@ def _set(message: Any, field: Any, value: Any) -> None:
         if not isinstance(value, Mapping):
             raise unexpected("a dict", value)
         key_field, value_field = (field.message_type.fields_by_name[name] for name in ("key", "value"))
-        for key, one in value.items():
+        for key, item in value.items():
             if isinstance(key, str) and key_field.type != key_field.TYPE_STRING:
                 key = key == "true" if key in ("true", "false") else int(key)
             if value_field.message_type is None:
-                target[key] = _scalar(value_field, one)
+                target[key] = _scalar(value_field, item)
             else:
-                _fill(target[key], one)
+                _fill(target[key], item)
     elif is_repeated(field):
         if not isinstance(value, (list, tuple)):
             raise unexpected("a list", value)
-        for one in value:
+        for item in value:
             if field.message_type is None:
-                target.append(_scalar(field, one))
+                target.append(_scalar(field, item))
             else:
-                _fill(target.add(), one)
+                _fill(target.add(), item)
     elif field.message_type is not None:
         _fill(target, value)
     else:

@@ -48,15 +48,15 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Se
         name.upper() for part in parts_of(query) if isinstance(part, syntax.Lambda) for name in part.names
     }
     # The rows of one group can differ in their spelling of a grouping column.
-    items = (*query.group_by, *(one.expression for one in query.select)) if query.group_by else ()
-    grouped = {one.name.upper() for one in items if isinstance(one, syntax.Name)}
+    items = (*query.group_by, *(column.expression for column in query.select)) if query.group_by else ()
+    grouped = {item.name.upper() for item in items if isinstance(item, syntax.Name)}
     in_rows = _Rewriter(topics, lambdas, parameters).rewrite
     in_results = _Rewriter(topics, lambdas | grouped, parameters).rewrite
     select = tuple(
-        one
-        if (expression := in_results(one.expression)) == one.expression
-        else replace(one, expression=expression, alias=one.alias or name_of(one.expression, number))
-        for number, one in enumerate(query.select, 1)
+        column
+        if (expression := in_results(column.expression)) == column.expression
+        else replace(column, expression=expression, alias=column.alias or name_of(column.expression, number))
+        for number, column in enumerate(query.select, 1)
     )
     return replace(
         query,
@@ -107,7 +107,7 @@ class _Rewriter:
             for name, type in topic.columns.items()
             if name.upper() == node.name.upper()
         ]
-        matches = [one for one in matches if one[1] == node.name] or matches
+        matches = [match for match in matches if match[1] == node.name] or matches
         return matches[0] if len(matches) == 1 and matches[0][0].has_text(matches[0][1]) else None
 
     def _string(self, node: syntax.Expression) -> Any:
@@ -118,7 +118,7 @@ class _Rewriter:
     def _is_spelled(self, node: syntax.Expression, others: Sequence[syntax.Expression]) -> bool:
         """Return whether a CSV column is compared with strings that make sense only as text, such as 'N/A' or '007'."""
         column = self._find(node)
-        values = [self._constant(one) for one in others]
+        values = [self._constant(operand) for operand in others]
         if column is None or not all(isinstance(value, str) for value in values):
             return False
         type = column[2]

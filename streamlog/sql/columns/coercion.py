@@ -77,26 +77,31 @@ class Coercion:
     def together(self, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
         """Compile operands. If one of them is a DECIMAL, so are the literals in the others."""
         operands = [self._compiler.compile(node) for node in nodes]
-        if self.is_exact or not any(one.type.contains("DECIMAL") for one in operands):
+        if self.is_exact or not any(operand.type.contains("DECIMAL") for operand in operands):
             return operands
         return [
-            self.exactly(node) if one.type.contains("DOUBLE") or isinstance(node, syntax.Lambda) else one
-            for node, one in zip(nodes, operands, strict=True)
+            self.exactly(node)
+            if operand.type.contains("DOUBLE") or isinstance(node, syntax.Lambda)
+            else operand
+            for node, operand in zip(nodes, operands, strict=True)
         ]
 
     def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[CompiledExpression]:
         """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
         first, *others = self.together(nodes)
         others = [
-            self._as_milliseconds(node, one, nodes[0], first) or self._parsed(node, one, first, is_list)
-            for node, one in zip(nodes[1:], others, strict=True)
+            self._as_milliseconds(node, operand, nodes[0], first)
+            or self._parsed(node, operand, first, is_list)
+            for node, operand in zip(nodes[1:], others, strict=True)
         ]
         if len(others) == 1:
             time = self._as_milliseconds(nodes[0], first, nodes[1], others[0])
             first = time or self._parsed(nodes[0], first, others[0])
         operands = [first, *others]
-        if any(one.type == STRING for one in operands):
-            return [one if one.type.name in MOMENTS else self.as_string(one) for one in operands]
+        if any(operand.type == STRING for operand in operands):
+            return [
+                operand if operand.type.name in MOMENTS else self.as_string(operand) for operand in operands
+            ]
         return operands
 
     def _as_milliseconds(
@@ -149,17 +154,19 @@ class Coercion:
         """Compile the arguments of a function."""
         if function in _COMBINE_ARGUMENTS:
             arguments = self.together(nodes)
-            time = next((one for one in arguments if one.type.name in TEMPORAL), None)
+            time = next((argument for argument in arguments if argument.type.name in TEMPORAL), None)
             if time is None or function not in ("GREATEST", "LEAST"):
                 return arguments
-            return [self._parsed(node, one, time) for node, one in zip(nodes, arguments, strict=True)]
+            return [
+                self._parsed(node, argument, time) for node, argument in zip(nodes, arguments, strict=True)
+            ]
         before, self.is_exact = self.is_exact, self.is_exact and function in ("ABS", "ROUND", "TRUNC")
         try:
             arguments = [self._compiler.compile(node) for node in nodes]
         finally:
             self.is_exact = before
         if function.startswith("REGEXP_EXTRACT"):
-            return [self.as_string(one) for one in arguments[:2]] + arguments[2:]
+            return [self.as_string(argument) for argument in arguments[:2]] + arguments[2:]
         if function in STRING_FUNCTIONS and arguments and not is_parsed(function, arguments[0].type):
             arguments[0] = self.as_string(arguments[0])
         return arguments

@@ -109,7 +109,9 @@ class Compiler:
         arguments = ", ".join(f"{name}s" for name in sources)
         body = f"[{result} for {names} in {rows}]"
         if (match := _ONE_OPERATOR.fullmatch(result)) and (match[1] in sources or match[3] in sources):
-            left, right = (f"{one}s" if one in sources else one for one in match.group(1, 3))
+            left, right = (
+                f"{variable}s" if variable in sources else variable for variable in match.group(1, 3)
+            )
             body = f"{self.value(operate)}({match[2]!r}, {left}, {right}) or {body}"
         if self._conversions:
             body = f"{self.value(reported)}({body}, {self.value(self._conversions)})"
@@ -174,7 +176,7 @@ class Compiler:
         nodes = node.left, node.right
         both = self.coercion.compared(nodes) if sign in _SIGNS else self.coercion.together(nodes)
         if sign == "+" and STRING in (both[0].type, both[1].type):
-            both = [self.coercion.as_string(one) for one in both]
+            both = [self.coercion.as_string(operand) for operand in both]
         left, right = both
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
@@ -278,9 +280,11 @@ class Compiler:
         names = [self.temporary() for _ in made]
         end, rest = ("False", "True") if sign == "AND" else ("True", "False")
         ends = " or ".join(
-            f"({name} := {one.source}) is {end}" for name, one in zip(names, made, strict=True)
+            f"({name} := {operand.source}) is {end}" for name, operand in zip(names, made, strict=True)
         )
-        nulls = " or ".join(f"{name} is None" for name, one in zip(names, made, strict=True) if one.has_null)
+        nulls = " or ".join(
+            f"{name} is None" for name, operand in zip(names, made, strict=True) if operand.has_null
+        )
         source = f"{end} if {ends} else " + (f"None if {nulls} else " if nulls else "") + rest
         return CompiledExpression(f"({source})", BOOLEAN, bool(nulls))
 
@@ -296,7 +300,7 @@ class Compiler:
             value, first, last = (self.temporary() for _ in range(3))
             pairs = zip((value, first, last), (operand, low, high), strict=True)
             # `|` does not short-circuit, so all three names are assigned.
-            has_null = " | ".join(f"(({name} := {one.source}) is None)" for name, one in pairs)
+            has_null = " | ".join(f"(({name} := {operand.source}) is None)" for name, operand in pairs)
             with_null = f"{self.value(between)}({value}, {first}, {last}, {node.is_not})"
             inside = f"{'not ' * node.is_not}{first} <= {value} <= {last}"
             return CompiledExpression(f"({with_null} if {has_null} else {inside})", BOOLEAN)
@@ -340,7 +344,7 @@ class Compiler:
         return CompiledExpression(f"({found} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:
-        left, right = (one.source for one in self.coercion.together((node.left, node.right)))
+        left, right = (operand.source for operand in self.coercion.together((node.left, node.right)))
         return CompiledExpression(
             f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False
         )
@@ -358,8 +362,8 @@ class Compiler:
         source = results[-1].source
         for test, found in reversed(list(zip(tests, results, strict=False))):
             source = f"({found.source} if {test.source} is True else {source})"
-        is_sure = all(one.is_sure and not one.may_be_anything for one in results)
-        return CompiledExpression(source, common([one.type for one in results]), is_sure=is_sure)
+        is_sure = all(result.is_sure and not result.may_be_anything for result in results)
+        return CompiledExpression(source, common([result.type for result in results]), is_sure=is_sure)
 
     def cast(self, node: syntax.Cast) -> CompiledExpression:
         type = type_of(node.to)
@@ -403,8 +407,8 @@ class Compiler:
 
     def array(self, node: syntax.MakeArray) -> CompiledExpression:
         made = self.coercion.together(node.values)
-        source = "[" + ", ".join(one.source for one in made) + "]"
-        return CompiledExpression(source, SqlType("ARRAY", common([one.type for one in made])))
+        source = "[" + ", ".join(argument.source for argument in made) + "]"
+        return CompiledExpression(source, SqlType("ARRAY", common([argument.type for argument in made])))
 
     def map(self, node: syntax.MakeMap) -> CompiledExpression:
         values = self.coercion.together([value for _, value in node.entries])
@@ -440,7 +444,9 @@ class Compiler:
         if isinstance(found, str):
             raise self.scope.error(node, found)
         self._check_constants(name, given)
-        is_sure = found.is_always or all(one.is_sure and not one.may_be_anything for one in arguments)
+        is_sure = found.is_always or all(
+            argument.is_sure and not argument.may_be_anything for argument in arguments
+        )
         sources = ", ".join(argument.source for argument in arguments)
         source = self._fast(built_in_name(node.name) or "", given, arguments, found.call)
         source = source or f"{self.value(found.call)}({sources})"
@@ -458,10 +464,10 @@ class Compiler:
 
     def over(self, node: syntax.Over) -> CompiledExpression:
         """Type-check a window function call. The query executor computes its column separately."""
-        given = [one for one in node.arguments if not isinstance(one, syntax.Star)]
-        for one in (*node.partition_by, *(each.expression for each in node.order_by)):
-            self.compile(one)
-        found = window_functions.type_of(node.name, [self.compile(one).type for one in given])
+        given = [argument for argument in node.arguments if not isinstance(argument, syntax.Star)]
+        for expression in (*node.partition_by, *(each.expression for each in node.order_by)):
+            self.compile(expression)
+        found = window_functions.type_of(node.name, [self.compile(argument).type for argument in given])
         if isinstance(found, str):
             raise self.scope.error(node, found)
         return CompiledExpression("None", found)

@@ -81,12 +81,16 @@ class SetCompiler(Compiler):
     def compile(self, expression: Any) -> CompiledExpression:
         if isinstance(expression, InSet):
             at, width = expression.at, expression.width
-            examples = tuple(syntax.Literal(one, at=at, width=width) for one in expression.members.examples)
+            examples = tuple(
+                syntax.Literal(value, at=at, width=width) for value in expression.members.examples
+            )
             super().compile(syntax.In(expression.operand, examples, False, at=at, width=width))
             return self._lookup(expression.operand, expression.members, expression.is_not)
         compiled = super().compile(expression)
         if isinstance(expression, syntax.In):
-            values = [one.value if isinstance(one, syntax.Literal) else None for one in expression.values]
+            values = [
+                value.value if isinstance(value, syntax.Literal) else None for value in expression.values
+            ]
             if all(type(value) is int for value in values):
                 return self._lookup(expression.operand, InValues(values), expression.is_not)
         return compiled

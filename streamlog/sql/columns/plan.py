@@ -247,10 +247,10 @@ class Plan:
         self._input_names = {name.upper() for _, name in self.rows.named.values()}
         self.groups = self._groups()
         self.order = [
-            self._aliases.get(one.expression.name.upper(), one.expression)
-            if isinstance(one.expression, syntax.Name) and one.expression.source is None
-            else self._resolved(one.expression)
-            for one in query.order_by
+            self._aliases.get(item.expression.name.upper(), item.expression)
+            if isinstance(item.expression, syntax.Name) and item.expression.source is None
+            else self._resolved(item.expression)
+            for item in query.order_by
         ]
         self.having: syntax.Expression | None = changed(
             query.having, lambda node: self._resolved(node) if isinstance(node, syntax.Name) else None
@@ -263,20 +263,20 @@ class Plan:
         self.is_grouped = (
             bool(self.groups)
             or has_group_window
-            or any(_is_aggregate(part) for one in results for part in parts_of(one))
+            or any(_is_aggregate(part) for result in results for part in parts_of(result))
         )
         self.results = self.rows
-        for one in (query.where, *self.groups):
-            if one is not None:
-                self._reject_aggregates(one)
-                self.rows.check(one)
+        for expression in (query.where, *self.groups):
+            if expression is not None:
+                self._reject_aggregates(expression)
+                self.rows.check(expression)
         if query.where is not None and self.rows.check(query.where).type.name not in ("BOOLEAN", "ANY"):
             raise error_at(text, query.where.at, query.where.width, "WHERE requires a boolean condition")
         if self.is_grouped:
             self._fold()
         else:
-            for one in results:
-                self.rows.check(one)
+            for expression in results:
+                self.rows.check(expression)
             if self.having is not None:
                 message = "HAVING requires GROUP BY or an aggregate; use WHERE"
                 raise error_at(text, self.having.at, self.having.width, message)
@@ -299,8 +299,10 @@ class Plan:
         if self.query.is_distinct:
             return selected
         if shape(group_by) == shape((syntax.Name("ALL"),)) and "ALL" not in self._input_names:
-            return [one for one in selected if not any(map(_is_aggregate, parts_of(one)))]
-        return [self._resolved(one) for one in group_by]
+            return [
+                expression for expression in selected if not any(map(_is_aggregate, parts_of(expression)))
+            ]
+        return [self._resolved(expression) for expression in group_by]
 
     def _check_functions(self) -> None:
         """Report an unknown or misplaced function before any errors in its arguments."""
@@ -315,8 +317,8 @@ class Plan:
 
     def _selected(self, query: syntax.Query, table: QueryInput) -> list[ResultColumn]:
         found = []
-        for number, one in enumerate(query.select, 1):
-            expression = one.expression
+        for number, item in enumerate(query.select, 1):
+            expression = item.expression
             if isinstance(expression, syntax.Star):
                 found += self._all(expression, table)
                 continue
@@ -326,9 +328,9 @@ class Plan:
                     ResultColumn(field.name, field) for field in expand_fields(self.text, expression, names)
                 ]
                 continue
-            name = one.alias or name_of(expression, number)
+            name = item.alias or name_of(expression, number)
             is_window = query.window is not None and name.lower() in WINDOW_COLUMNS
-            if one.alias is None and isinstance(expression, syntax.Name) and not is_window:
+            if item.alias is None and isinstance(expression, syntax.Name) and not is_window:
                 name = self.rows.scope().find(expression).name
             found.append(ResultColumn(name, expression))
         return found
@@ -356,10 +358,10 @@ class Plan:
             types[name] = BIGINT
             for source in (None, *(source for source, _ in self.rows.named.values())):
                 computed[shape(syntax.Name(name, source))] = name
-        for number, one in enumerate(self.groups):
-            computed.setdefault(shape(one), f"group {number}")
-            columns.setdefault(self.rows.identity(one), f"group {number}")
-            types[f"group {number}"] = self.rows.check(one).type
+        for number, grouping in enumerate(self.groups):
+            computed.setdefault(shape(grouping), f"group {number}")
+            columns.setdefault(self.rows.identity(grouping), f"group {number}")
+            types[f"group {number}"] = self.rows.check(grouping).type
 
         def change(node: syntax.Node) -> syntax.Node | None:
             known = shape(node)
@@ -381,7 +383,7 @@ class Plan:
 
         for column in self.selected:
             column.expression = changed(column.expression, change)
-        self.order = [changed(one, change) for one in self.order]
+        self.order = [changed(expression, change) for expression in self.order]
         if self.having is not None:
             self.having = changed(self.having, change)
         self.results = ExpressionEvaluator(self.text, types, self.rows._parameters)
@@ -400,21 +402,24 @@ class Plan:
         if message := about.mistake(node.name, len(given)):
             raise error_at(self.text, node.at, node.width, message)
         values = []
-        for one in constants:
-            value = self.rows.constant(one)
+        for argument in constants:
+            value = self.rows.constant(argument)
             if not about.constant(value):
                 raise error_at(
-                    self.text, one.at, one.width, f"this argument of {node.name} must be {about.example}"
+                    self.text,
+                    argument.at,
+                    argument.width,
+                    f"this argument of {node.name} must be {about.example}",
                 )
             values.append(value)
         types = []
-        for one in columns:
-            self._reject_aggregates(one)
-            types.append(self.rows.check(one).sure_type)
+        for argument in columns:
+            self._reject_aggregates(argument)
+            types.append(self.rows.check(argument).sure_type)
             if about.takes_numbers and not types[-1].is_number and types[-1] not in (UNKNOWN, BOOLEAN):
                 message = f"{node.name} takes numbers, not {types[-1]}"
                 message += "; convert strings with CAST(... AS DOUBLE)" if types[-1] == STRING else ""
-                raise error_at(self.text, one.at, one.width, message)
+                raise error_at(self.text, argument.at, argument.width, message)
         about = about.for_call(types, values)
         if node.name == "COUNT_IF" and types[0] not in (BOOLEAN, UNKNOWN):
             message = f"COUNT_IF takes a condition, such as ms > 100, not {types[0]}"
@@ -459,7 +464,7 @@ class Plan:
     def inputs(self) -> list[syntax.Expression]:
         """All expressions that are evaluated on the input rows."""
         if self.is_grouped:
-            found = [*self.groups, *(one for fold in self.folds for one in fold.arguments)]
+            found = [*self.groups, *(argument for fold in self.folds for argument in fold.arguments)]
         else:
             found = [*(column.expression for column in self.selected), *self.order]
         return found if self.query.where is None else [self.query.where, *found]

@@ -27,7 +27,7 @@ def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[
     owners: dict[str, list[str]] = {}
     for source, table in zip(names, tables, strict=True) if query.joins else ():
         columns = table.regular_columns if isinstance(table, TopicSource) else table.shown
-        for name in {one.lower() for one in columns}.intersection(OVERRIDABLE):
+        for name in {column.lower() for column in columns}.intersection(OVERRIDABLE):
             owners.setdefault(name, []).append(source)
     if not owners:
         return query
@@ -38,12 +38,12 @@ def with_precedence(query: syntax.Query, names: Sequence[str], tables: Sequence[
             return replace(node, source=sources[0]) if len(sources) == 1 else node
         return node if isinstance(node, (syntax.Subquery, syntax.TableReference)) else None
 
-    aliases = {one.alias.lower() for one in query.select if one.alias}
+    aliases = {item.alias.lower() for item in query.select if item.alias}
     order_by = tuple(
-        one
-        if isinstance(one.expression, syntax.Name) and one.expression.name.lower() in aliases
-        else changed(one, qualify)
-        for one in query.order_by
+        item
+        if isinstance(item.expression, syntax.Name) and item.expression.name.lower() in aliases
+        else changed(item, qualify)
+        for item in query.order_by
     )
     qualified: syntax.Query = changed(query, qualify)
     return replace(qualified, order_by=order_by)

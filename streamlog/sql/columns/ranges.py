@@ -53,7 +53,7 @@ class Seekable(Protocol):
 def union(ranges: Iterable[tuple[int, int]], gap: int = 0) -> Ranges:
     """Sort ranges, and merge those that overlap or are at most `gap` apart."""
     merged: Ranges = []
-    for start, end in sorted(one for one in ranges if one[0] < one[1]):
+    for start, end in sorted(bounds for bounds in ranges if bounds[0] < bounds[1]):
         if merged and start <= merged[-1][1] + gap:
             merged[-1] = merged[-1][0], max(end, merged[-1][1])
         else:
@@ -83,7 +83,7 @@ def ranges_of(condition: syntax.Expression, rows: ExpressionEvaluator) -> dict[s
         if condition.operator == "AND":
             return reduce(_both, terms)
         names = [name for name in terms[0] if all(name in term for term in terms)]
-        return {name: union(one for term in terms for one in term[name]) for name in names}
+        return {name: union(bounds for term in terms for bounds in term[name]) for name in names}
     if isinstance(condition, syntax.Binary) and condition.operator in _MIRRORED:
         left, sign, right = condition.left, condition.operator, condition.right
         return _compared(left, sign, right, rows) or _compared(right, _MIRRORED[sign], left, rows)
@@ -108,7 +108,7 @@ def _terms(chain: syntax.Binary) -> list[syntax.Expression]:
 
 
 def _both(left: dict[str, Ranges], right: dict[str, Ranges]) -> dict[str, Ranges]:
-    return left | {name: intersection(left.get(name, EVERYTHING), one) for name, one in right.items()}
+    return left | {name: intersection(left.get(name, EVERYTHING), ranges) for name, ranges in right.items()}
 
 
 def _compared(
@@ -131,7 +131,7 @@ def _listed(condition: syntax.In | InSet, rows: ExpressionEvaluator) -> dict[str
     if isinstance(condition, InSet):
         values = condition.members.values
     else:
-        values = [_constant(one, rows) for one in condition.values]
+        values = [_constant(value, rows) for value in condition.values]
     found = []
     for value in values:
         span = _span(value, condition.operand)

@@ -71,8 +71,12 @@ class Scope:
 
     def _unknown(self, name: syntax.Name) -> SqlError:
         names = list(dict.fromkeys(known.name for _, known in self.columns))
-        near = closest(name.name.upper(), [one.upper() for one in names])
-        hint = f"; did you mean {next(one for one in names if one.upper() == near)}?" if near else ""
+        near = closest(name.name.upper(), [candidate.upper() for candidate in names])
+        hint = (
+            f"; did you mean {next(candidate for candidate in names if candidate.upper() == near)}?"
+            if near
+            else ""
+        )
         message = f"there is no column {name.name!r}{hint}; the columns are {', '.join(names) or 'none'}"
         if name.source is not None and (same := self._by_name.get(name.name.upper())):
             others = " or ".join(f"{source}.{known.name}" if source else known.name for source, known in same)

@@ -109,7 +109,7 @@ class GroupKeys:
     def values(self, number: int, keys: Sequence[Any]) -> Sequence[Any]:
         """Return the original values of column `number`, given that column's component of each key."""
         known = self._values[number]
-        return [known.get(one, one) for one in keys] if known else keys
+        return [known.get(key, key) for key in keys] if known else keys
 
 
 def keys_of(columns: Sequence[Sequence[Any]], count: int) -> list[tuple[Any, ...]]:

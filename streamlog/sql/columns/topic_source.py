@@ -166,7 +166,9 @@ class TopicSource:
         self._renamed = {
             f"{field}_field": field for field in hidden if f"{field}_field" not in self._in_values
         }
-        regular |= self._in_values | {name: layout.values.columns[one] for name, one in self._renamed.items()}
+        regular |= self._in_values | {
+            name: layout.values.columns[original] for name, original in self._renamed.items()
+        }
         taken = set(regular)
         if self.semantics != FIRST_SEMANTICS:
             lower = {name.lower() for name in regular}
@@ -392,7 +394,7 @@ class TopicSource:
 
     def _time_column(self, event_time: EventTime) -> str:
         name = event_time.column
-        matches = (one for one in self.columns if one.lower() == name.lower())
+        matches = (column for column in self.columns if column.lower() == name.lower())
         return name if name in self.columns else next(matches, name)
 
     def _times(self, event_time: EventTime, part: Columns) -> tuple[Sequence[Any], list[Any]]:

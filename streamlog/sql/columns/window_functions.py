@@ -127,9 +127,11 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]
         ValueError: An argument has an invalid value.
         TypeError: The values cannot be compared or aggregated.
     """
-    arguments = [list(compute(one)) for one in node.arguments if not isinstance(one, syntax.Star)]
-    order = [compute(one.expression) for one in node.order_by]
-    groups = keys_of([compute(one) for one in node.partition_by], count)
+    arguments = [
+        list(compute(argument)) for argument in node.arguments if not isinstance(argument, syntax.Star)
+    ]
+    order = [compute(item.expression) for item in node.order_by]
+    groups = keys_of([compute(expression) for expression in node.partition_by], count)
     rows_of: dict[Any, list[int]] = {}
     for row in ordered(order, node.order_by) if order else range(count):
         rows_of.setdefault(groups[row], []).append(row)
@@ -170,11 +172,11 @@ def _ranges(
     span: tuple[float | None, float | None], is_descending: bool, part: WindowPartition, ends: dict[int, int]
 ) -> list[tuple[int, int]]:
     """Return the frames of RANGE with offsets. An offset from NULL reaches only the other NULLs."""
-    values = [_position(one) for one in part.order if one is not None]
+    values = [_position(value) for value in part.order if value is not None]
     if is_descending:
-        values = [-one for one in values]
-    is_exact = any(isinstance(one, Decimal) for one in values)
-    low, high = (Decimal(str(one)) if is_exact and one is not None else one for one in span)
+        values = [-value for value in values]
+    is_exact = any(isinstance(value, Decimal) for value in values)
+    low, high = (Decimal(str(bound)) if is_exact and bound is not None else bound for bound in span)
     skipped = len(part) - len(values) if part.order[0] is None else 0
     frames = []
     for row, first in enumerate(part.peers):
@@ -198,7 +200,11 @@ def _type_of_column(column: Sequence[Any]) -> SqlType:
     """Return the type that the values of a column have in common, or ANY if they have none."""
     examples = {type(value): value for value in column if value is not None}
     types = [type_of_value(value) for value in examples.values()]
-    return common(types) if len(types) == 1 or all(one.is_number for one in types) else UNKNOWN
+    return (
+        common(types)
+        if len(types) == 1 or all(argument_type.is_number for argument_type in types)
+        else UNKNOWN
+    )
 
 
 def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
@@ -208,12 +214,12 @@ def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
         return [first[range(low, high)[end]] if low < high else None for low, high in frames]
     about = AGGREGATES[node.name] if part.arguments else COUNT_ROWS
     columns, constants = part.arguments[: about.columns], part.arguments[about.columns :]
-    for one in constants:
-        if not about.constant(one[0]):
-            raise ValueError(f"expected {about.example}, not {one[0]!r:.80}")
+    for constant in constants:
+        if not about.constant(constant[0]):
+            raise ValueError(f"expected {about.example}, not {constant[0]!r:.80}")
     if about.takes_numbers:
         columns = [numbers_only(column) for column in columns]
-    given = [one[0] for one in constants]
+    given = [constant[0] for constant in constants]
     about = about.for_call([_type_of_column(column) for column in columns], given)
     aggregate = about.make(col if columns else None, *given)
     keeps_nulls = isinstance(aggregate, WithNulls)
@@ -227,7 +233,7 @@ def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
             check_cancelled()
             grows = frame[0] == before[0] and frame[1] > before[1]
             added = values[before[1] if grows else frame[0] : frame[1]]
-            added = added if keeps_nulls else [one for one in added if one is not None]
+            added = added if keeps_nulls else [value for value in added if value is not None]
             state = state if grows else None
             state = aggregate.join(state, aggregate.gather(added)) if added else state
             before = frame

@@ -124,7 +124,9 @@ class WindowTable:
         if not total:
             return
         times = milliseconds(self._rows.compute(self._time, whole, total))
-        keys = keys_of([self._rows.compute(one, whole, total) for one in self._window.partition_by], total)
+        keys = keys_of(
+            [self._rows.compute(expression, whole, total) for expression in self._window.partition_by], total
+        )
         rows = sorted((row for row in range(total) if times[row] is not None), key=times.__getitem__)
         latest: dict[Any, list[int]] = {}
         sessions = []

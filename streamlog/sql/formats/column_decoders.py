@@ -56,9 +56,9 @@ def can_be_field(name: str) -> bool:
 def strings(column: Sequence[bytes | None]) -> list[Any]:
     """Decode values as UTF-8. Values that are not valid UTF-8 remain bytes."""
     try:
-        return [None if one is None else one.decode() for one in column]
+        return [None if value is None else value.decode() for value in column]
     except UnicodeDecodeError:
-        return [one if one is None else _string(one) for one in column]
+        return [value if value is None else _string(value) for value in column]
 
 
 def _string(data: bytes) -> str | bytes:
@@ -113,10 +113,10 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
             pass  # The column contains binary data or NULLs.
     size = calcsize(NUMBERS[type.name])
     values = [
-        unpack(NUMBERS[type.name], one)[0]
-        if one is not None and len(one) == size and (is_binary or not _NUMBER.fullmatch(one))
-        else json_or_string(one)
-        for one in column
+        unpack(NUMBERS[type.name], value)[0]
+        if value is not None and len(value) == size and (is_binary or not _NUMBER.fullmatch(value))
+        else json_or_string(value)
+        for value in column
     ]
     return identifying(values, type)
 
@@ -136,7 +136,7 @@ def conformed(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
     """Cast values to a declared type. Return `column` itself if they all have that type."""
     if type.name == ANY or set(map(_type_of, column)) <= {_PYTHON.get(type.name), NoneType}:
         return column
-    return [cast(one, type) for one in column]
+    return [cast(value, type) for value in column]
 
 
 def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
@@ -145,8 +145,8 @@ def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
     if found is column or to.name not in ("INTEGER", "BIGINT"):
         return found
     return [
-        key if key is None or type(one) is int else _untruncated(one, key)
-        for one, key in zip(column, found, strict=True)
+        key if key is None or type(value) is int else _untruncated(value, key)
+        for value, key in zip(column, found, strict=True)
     ]
 
 
@@ -164,16 +164,20 @@ def from_json(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
 def from_cells(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
     """Convert strings, such as the cells of delimited text, to a declared type. Nested values are JSON."""
     if type.name in TEMPORAL:
-        column = [int(one) if isinstance(one, str) and _INTEGER.fullmatch(one) else one for one in column]
+        column = [
+            int(value) if isinstance(value, str) and _INTEGER.fullmatch(value) else value for value in column
+        ]
     elif type.name in NESTED:
         is_exact = type.contains("DECIMAL")
-        column = [json_or_string(one.encode(), is_exact) if isinstance(one, str) else one for one in column]
+        column = [
+            json_or_string(value.encode(), is_exact) if isinstance(value, str) else value for value in column
+        ]
     return from_json(column, type)
 
 
 def unpacked(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
     """Decode the forms that differ from those of CAST: base64 for BYTES, and numbers for DATE and TIME."""
-    return [_unpacked(one, type) for one in column] if type.contains("BYTES", "DATE", "TIME") else column
+    return [_unpacked(value, type) for value in column] if type.contains("BYTES", "DATE", "TIME") else column
 
 
 def _unpacked(value: Any, type: SqlType) -> Any:
@@ -185,11 +189,11 @@ def _unpacked(value: Any, type: SqlType) -> Any:
     if type.name in TEMPORAL:
         return from_number(value, type)
     if type.element is not None and isinstance(value, list):
-        return [_unpacked(one, type.element) for one in value]
+        return [_unpacked(element, type.element) for element in value]
     if type.element is not None and isinstance(value, dict):
-        return {name: _unpacked(one, type.element) for name, one in value.items()}
+        return {name: _unpacked(element, type.element) for name, element in value.items()}
     if type.fields and isinstance(value, dict):
-        return {name: _unpacked(item(value, name), one) for name, one in type.fields}
+        return {name: _unpacked(item(value, name), field_type) for name, field_type in type.fields}
     return value
 
 

@@ -45,9 +45,11 @@ def milliseconds(column: Sequence[Any], pattern: str | None = None) -> list[Any]
     if kinds == {int} and pattern is None and min(column) >= 0 and max(column) <= LAST_MS:
         return list(column)
     if kinds == {datetime}:
-        return [None if one.tzinfo or one < EPOCH else (one - EPOCH) // _MS for one in column]
-    parsed = {one: _milliseconds(one, pattern) for one in {one for one in column if type(one) is str}}
-    return [parsed[one] if type(one) is str else _milliseconds(one, pattern) for one in column]
+        return [None if value.tzinfo or value < EPOCH else (value - EPOCH) // _MS for value in column]
+    parsed = {
+        text: _milliseconds(text, pattern) for text in {value for value in column if type(value) is str}
+    }
+    return [parsed[value] if type(value) is str else _milliseconds(value, pattern) for value in column]
 
 
 def _milliseconds(value: Any, pattern: str | None) -> int | None:

@@ -116,8 +116,8 @@ def _is_loose(strict: Sequence[Fields | None], relaxed: Sequence[Fields | None])
 
     They are if most lines have one. In a mix of layouts, a good share is enough if few lines lack a level.
     """
-    pairs = [(one, other) for one, other in zip(strict, relaxed, strict=True) if other is not None]
-    count = sum(one != other for one, other in pairs)
+    pairs = [(first, other) for first, other in zip(strict, relaxed, strict=True) if other is not None]
+    count = sum(first != other for first, other in pairs)
     without_level = sum(other.get("level") is None for _, other in pairs)
     return count > max(1, 0.75 * len(pairs)) or count >= max(5, 0.2 * len(pairs), 9 * without_level)
 
@@ -166,18 +166,20 @@ def read(
     order = next((suffix for suffix in suffixes if suffix in ORDERS), "")
     columns: list[list[str | int | datetime | None]] = []
     for name in names:
-        strings = [None if one is None else one[name] for one in found]
+        strings = [None if match is None else match[name] for match in found]
         if name == "time":
             if not order and base in FORMATS and _TIME in FORMATS[base].pattern:
                 strings = _with_centuries(strings, lines, FORMATS[base])
             times = _timestamps(strings, order, times_ms)
             if report_ambiguous and None in times:
-                indexes = [at for at, one in enumerate(strings) if one and not times[at] and needs_order(one)]
+                indexes = [
+                    at for at, text in enumerate(strings) if text and not times[at] and needs_order(text)
+                ]
                 if indexes:
                     report_ambiguous(indexes, strings)
             columns.append(list(times))
         else:
-            columns.append([_number(one) for one in strings] if name in WHOLE else list(strings))
+            columns.append([_number(text) for text in strings] if name in WHOLE else list(strings))
     return columns
 
 

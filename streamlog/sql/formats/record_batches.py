@@ -66,8 +66,8 @@ def metadata_column(part: Columns, field: str) -> Sequence[Any]:
         return strings(part.keys or ())
     if field == "headers":
         return [
-            dict(zip([key for key, _ in one], strings([data for _, data in one]), strict=True))
-            for one in part.headers or ()
+            dict(zip([key for key, _ in headers], strings([data for _, data in headers]), strict=True))
+            for headers in part.headers or ()
         ]
     if field == "partition":
         return [part.partition] * len(part)
@@ -80,8 +80,8 @@ def header_column(
     """Return each record's last header called `name`, or all its headers if `name` is None."""
     every = part.headers or ()
     if name is None:
-        return [[{"KEY": key, "VALUE": value} for key, value in one] for one in every]
-    given = [dict(one).get(name) for one in every]
+        return [[{"KEY": key, "VALUE": value} for key, value in headers] for headers in every]
+    given = [dict(headers).get(name) for headers in every]
     decoded = plain(given, type)
     if failed := losses(given, decoded, type):
         report(column_name(column, type), failed, given)

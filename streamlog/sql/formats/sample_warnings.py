@@ -28,7 +28,9 @@ class SampleWarnings:
         if name in self._reported:
             return
         data = b"".join(filter(None, part.values or ()))
-        fields = [one for one in (name, name.title(), name.upper()) if f'"{one}"'.encode() in data]
+        fields = [
+            spelling for spelling in (name, name.title(), name.upper()) if f'"{spelling}"'.encode() in data
+        ]
         decoder = JsonValues(dict.fromkeys(fields, UNKNOWN))
         for field, column in zip(fields, decoder.read(part, fields, lambda *_: None), strict=True):
             index = next((index for index, value in enumerate(column) if value is not None), None)

@@ -54,7 +54,7 @@ def type_of_shape(shape: TypeShape) -> SqlType:
 def shape_of_type(type: SqlType) -> TypeShape:
     """Return the shape for a SQL type."""
     element = shape_of_type(type.element or UNKNOWN) if type.name in ("ARRAY", "MAP") else None
-    fields = tuple(Field(name, shape_of_type(one)) for name, one in type.fields)
+    fields = tuple(Field(name, shape_of_type(field_type)) for name, field_type in type.fields)
     kind = "any" if type.name == "STRUCT" and not fields else _KINDS.get(type.name, "any")
     return TypeShape(kind, element, fields, type.precision, type.scale)
 
@@ -67,7 +67,7 @@ def columns_of(shape: TypeShape) -> dict[str, SqlType]:
 def sql_value(value: Any) -> Any:
     """Convert the timestamps and UUIDs within a decoded value to the forms that SQL uses."""
     if isinstance(value, dict):
-        return {name: sql_value(one) for name, one in value.items()}
+        return {name: sql_value(element) for name, element in value.items()}
     if isinstance(value, list):
         return list(map(sql_value, value))
     return in_utc(value) if isinstance(value, datetime) else str(value) if isinstance(value, UUID) else value
@@ -118,7 +118,7 @@ class SchemaValues(ValueDecoder):
             column: list[Any] = [None] * len(values)
             parts = [(group.rows, self._column(name, group, values, report)) for group in groups]
             if objects:
-                given = [item(one, name) for one in objects.values()]
+                given = [item(fields, name) for fields in objects.values()]
                 parts.append(
                     (
                         list(objects),
@@ -179,8 +179,8 @@ class SchemaValues(ValueDecoder):
             column, shape = shapes.field_column(written, wanted, rows), wanted.shape
         is_json = group.writer.schema.type == "JSON"
         if source.kind == shape.kind == "timestamp" and not is_json:
-            column = [None if one is None else EPOCH + (one - shapes.EPOCH) for one in column]
-        elif any(one.contains("timestamp", "uuid", "any") for one in (source, shape)):
+            column = [None if value is None else EPOCH + (value - shapes.EPOCH) for value in column]
+        elif any(candidate.contains("timestamp", "uuid", "any") for candidate in (source, shape)):
             column = list(map(sql_value, column))
         is_exact = not is_json and type_of_shape(source) == type
         if type.name == ANY or (is_exact and not source.contains("ulong")):

@@ -65,6 +65,6 @@ def _decimals(strings: list[Any], type: SqlType) -> list[Decimal | None] | None:
     ):
         return None
     present = iter(
-        rounded if all(rounded) else [one or one.copy_abs() for one in rounded]
+        rounded if all(rounded) else [number or number.copy_abs() for number in rounded]
     )  # no negative zero
-    return list(present) if len(exact) == len(strings) else [one and next(present) for one in strings]
+    return list(present) if len(exact) == len(strings) else [text and next(present) for text in strings]

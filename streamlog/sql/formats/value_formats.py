@@ -171,12 +171,14 @@ class JsonValues(ValueDecoder):
             convert = _converter(types_of(headers[0]), name, self._is_declared)
             column = cells if convert is None else list(map(convert, cells))
         else:
-            converters = [_converter(types_of(one), name, self._is_declared) for one in headers]
-            column = [one(cell) if one else cell for one, cell in zip(converters, cells, strict=True)]
+            converters = [_converter(types_of(header), name, self._is_declared) for header in headers]
+            column = [
+                convert(cell) if convert else cell for convert, cell in zip(converters, cells, strict=True)
+            ]
         if self.columns[name].name == "TIMESTAMP":  # Files in one topic can differ.
-            return [to_timestamp(one) if type(one) is date else one for one in column]
+            return [to_timestamp(value) if type(value) is date else value for value in column]
         if self.columns[name].name == "DOUBLE" and Decimal in set(map(type, column)):
-            return [float(one) if type(one) is Decimal else one for one in column]
+            return [float(value) if type(value) is Decimal else value for value in column]
         return column
 
     def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
@@ -199,8 +201,8 @@ def _valid(values: Sequence[bytes | None], decoded: list[Any], report: Report) -
     """Replace the values that are not JSON with NULL, and report them."""
     if INVALID not in decoded:
         return decoded
-    report("the value (not JSON)", [index for index, one in enumerate(decoded) if one is INVALID], values)
-    return [None if one is INVALID else one for one in decoded]
+    report("the value (not JSON)", [index for index, value in enumerate(decoded) if value is INVALID], values)
+    return [None if value is INVALID else value for value in decoded]
 
 
 def _fields(
@@ -230,7 +232,7 @@ def _fields_in_python(
     """Implement `_fields` without the C extension."""
     if not all(map(can_be_field, names)):
         objects = _objects(values, range(len(values)), is_exact, report)
-        return [[one.get(name) for one in objects] for name in names]
+        return [[fields.get(name) for fields in objects] for name in names]
     row, decode = _decoder(names, is_exact)
     rows: list[Any] = []
     failed, remaining = [], iter(values)
@@ -241,8 +243,8 @@ def _fields_in_python(
         except (TypeError, msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
             failed.append(len(rows))
             rows.append(None)
-    for index, one in zip(failed, _objects(values, failed, is_exact, report), strict=True):
-        rows[index] = row(*map(one.get, names))
+    for index, fields in zip(failed, _objects(values, failed, is_exact, report), strict=True):
+        rows[index] = row(*map(fields.get, names))
     return [_reader_of(f"f{number}")(rows) for number in range(len(names))]
 
 
@@ -251,10 +253,12 @@ def _objects(
 ) -> list[dict[str, Any]]:
     """Decode the values at `indexes` as JSON objects. Any other value yields an empty object."""
     decoded = [None if (data := values[index]) is None else json_value(data, is_exact) for index in indexes]
-    failed = [index for index, one in zip(indexes, decoded, strict=True) if not isinstance(one, dict | None)]
+    failed = [
+        index for index, value in zip(indexes, decoded, strict=True) if not isinstance(value, dict | None)
+    ]
     if failed and report is not None:
         report("the value (not a JSON object)", failed, values)
-    return [one if isinstance(one, dict) else {} for one in decoded]
+    return [value if isinstance(value, dict) else {} for value in decoded]
 
 
 def _match_in_any_case(
@@ -262,13 +266,15 @@ def _match_in_any_case(
 ) -> None:
     """Fill in the fields whose names differ in case, such as `page` for the declared column PAGE."""
     incomplete = [(name, column) for name, column in zip(names, columns, strict=True) if None in column]
-    indexes = sorted({index for _, column in incomplete for index, one in enumerate(column) if one is None})
+    indexes = sorted(
+        {index for _, column in incomplete for index, value in enumerate(column) if value is None}
+    )
     objects = _objects(values, indexes, is_exact)
     spellings = set().union(*objects)
     for name, column in incomplete:
-        if any(one != name and one.upper() == name.upper() for one in spellings):
-            for index, one in zip(indexes, objects, strict=True):
-                column[index] = item(one, name)
+        if any(spelling != name and spelling.upper() == name.upper() for spelling in spellings):
+            for index, fields in zip(indexes, objects, strict=True):
+                column[index] = item(fields, name)
 
 
 @lru_cache(256)

@@ -391,7 +391,7 @@ class Percentile(Aggregate):
         if self._is_discrete:
             return values[max(0, math.ceil(self._part * len(values)) - 1)]
         place = self._part * (len(values) - 1)
-        low, high = (float(one) for one in (values[int(place)], values[math.ceil(place)]))
+        low, high = (float(value) for value in (values[int(place)], values[math.ceil(place)]))
         return low + (high - low) * (place % 1)
 
 
@@ -402,7 +402,7 @@ class Mode(Aggregate):
 
     def gather(self, values: list[Any]) -> list[list[Any]]:
         if kinds_of(values).isdisjoint((list, dict)):
-            return [list(one) for one in Counter(values).items()]
+            return [list(item) for item in Counter(values).items()]
         return self.join(None, [[value, 1] for value in values])
 
     def join(self, state: list[list[Any]] | None, partial: list[list[Any]]) -> list[list[Any]]:
@@ -421,7 +421,7 @@ class Mode(Aggregate):
         return OfSorted(self, lambda values: self.result(self.gather(list(values))), _unordered)
 
     def result(self, state: list[list[Any]]) -> Any:
-        return max(state, key=lambda one: int(one[1]))[0]
+        return max(state, key=lambda counted: int(counted[1]))[0]
 
 
 class ValueAt(Aggregate):

@@ -85,11 +85,13 @@ def numbers_only(column: Sequence[Any], expected: SqlType = UNKNOWN) -> list[Any
         column = [float(value) if isinstance(value, Decimal) else value for value in column]
     if kinds <= _NUMBERS:
         return column if isinstance(column, list) else list(column)
-    if others := [one for one in column if one is not None and not isinstance(one, (int, float, Decimal))]:
+    if others := [
+        value for value in column if value is not None and not isinstance(value, (int, float, Decimal))
+    ]:
         report_nulls("the argument of a numeric aggregate", len(others), others[0], locate(others[0]))
     return [
-        int(one) if isinstance(one, int) else one if isinstance(one, (float, Decimal)) else None
-        for one in column
+        int(value) if isinstance(value, int) else value if isinstance(value, (float, Decimal)) else None
+        for value in column
     ]
 
 
@@ -158,7 +160,7 @@ def _sequence(
             raise SqlError(
                 "the optional arguments are a limit and then ignoreNulls, as in (column, 3, FALSE)"
             )
-        limit = next((one for one in constants if type(one) is int), None)
+        limit = next((constant for constant in constants if type(constant) is int), None)
         is_list = single is None or limit is not None
 
         def make(of: Any, *_: Any) -> Aggregate:

@@ -29,7 +29,7 @@ def _key(value: Any) -> Any:
     if isinstance(value, list):
         return tuple(map(_key, value))
     if isinstance(value, dict):
-        return frozenset((name, _key(one)) for name, one in value.items())
+        return frozenset((name, _key(item)) for name, item in value.items())
     if isinstance(value, float) and not value.is_integer():
         return Decimal(repr(value)) if value == value else float
     return value
@@ -67,11 +67,13 @@ def _map_union(first: Any, second: Any) -> dict[str, Any] | None:
 def _join(values: list[Any] | None, separator: str | None = ",") -> Any:
     if values is None:
         return None
-    return joined("ARRAY_JOIN", separator or "", ["null" if one is None else text_of(one) for one in values])
+    return joined(
+        "ARRAY_JOIN", separator or "", ["null" if value is None else text_of(value) for value in values]
+    )
 
 
 def _extreme(choose: Callable[..., Any]) -> Implementation:
-    return lambda values: choose((one for one in values if one is not None), key=nan_last, default=None)
+    return lambda values: choose((value for value in values if value is not None), key=nan_last, default=None)
 
 
 def _sorted(values: list[Any], direction: str = "ASC") -> list[Any]:
@@ -135,7 +137,7 @@ def cube(values: list[Any]) -> list[list[Any]]:
     if count > CUBE_COLUMNS_MAX:
         raise SqlError(f"CUBE_EXPLODE got {count} non-NULL elements; the limit is {CUBE_COLUMNS_MAX}")
     check_elements("CUBE_EXPLODE", 2**count * (len(values) - count))
-    return [list(row) for row in product(*([None] if one is None else [None, one] for one in values))]
+    return [list(row) for row in product(*([None] if value is None else [None, value] for value in values))]
 
 
 @counting_steps
@@ -160,7 +162,9 @@ FUNCTIONS: Final[Definitions] = {
     "ENTRIES": (_entries, _entries_type),
     "GENERATE_SERIES": (_series, _series_type),
     "AS_MAP": (
-        lambda keys, values: {key: one for key, one in zip(keys, values, strict=False) if key is not None},
+        lambda keys, values: {
+            key: value for key, value in zip(keys, values, strict=False) if key is not None
+        },
         lambda types: SqlType("MAP", element_type(types[1:])),
     ),
     "MAP_KEYS": (lambda mapping: list(mapping), STRING_ARRAY),
@@ -174,7 +178,10 @@ FUNCTIONS: Final[Definitions] = {
 NULL_AWARE: Final[Definitions] = {
     "ARRAY_CONCAT": (_concat, common),
     "ARRAY_JOIN": (_join, STRING),
-    "ARRAY_REMOVE": (lambda array, one: None if array is None else _select(array, [one], False), first_type),
+    "ARRAY_REMOVE": (
+        lambda array, element: None if array is None else _select(array, [element], False),
+        first_type,
+    ),
     "MAP_UNION": (_map_union, common),
     "REDUCE": (_reduce, lambda types: types[1]),
 }

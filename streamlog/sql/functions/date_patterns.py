@@ -216,7 +216,9 @@ def parse_local(text: str, pattern: str) -> tuple[datetime, str | None]:
     match = regex.fullmatch(text)
     if match is None or not match.lastindex:
         raise ValueError(f"{text!r:.80} does not match the date pattern {pattern!r:.80}")
-    found = {field.name: field.parse(one) for field, one in zip(fields, match.groups(), strict=True) if one}
+    found = {
+        field.name: field.parse(group) for field, group in zip(fields, match.groups(), strict=True) if group
+    }
     get = found.get
     hour = get("hour", get("hour_of_half", 0) + 12 * (get("half") == 2))
     local = datetime(

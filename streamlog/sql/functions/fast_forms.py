@@ -62,7 +62,7 @@ def _quotient(arguments: Sequence[Any]) -> FastForm | None:
 
 def _formatted(arguments: Sequence[Any]) -> FastForm | None:
     match arguments:
-        case [Variable(type, call), *literals] if all(isinstance(one, str) for one in literals):
+        case [Variable(type, call), *literals] if all(isinstance(literal, str) for literal in literals):
             kind = int if type.name == "BIGINT" else datetime
             return FastForm(kind, "{1}({0})", [timestamp_formatter(call, kind, *literals)])
     return None
@@ -74,7 +74,7 @@ def _timestamp(arguments: Sequence[Any]) -> FastForm:
 
 def _extracted(arguments: Sequence[Any]) -> FastForm | None:
     match arguments:
-        case [str(pattern), Variable(), *group] if all(type(one) is int for one in group):
+        case [str(pattern), Variable(), *group] if all(type(literal) is int for literal in group):
             if (results := extractor(pattern, *group)) is not None:
                 return FastForm(str, "{1}[{0}]", [results])
     return None

@@ -40,8 +40,8 @@ def storable(column: Sequence[Any]) -> list[Any]:
     if isinstance(column, list) and _STORABLE.issuperset(map(type, column)):
         return column
     return [
-        one if one is None or isinstance(one, (str, int, float)) else msgspec.to_builtins(one)
-        for one in column
+        value if value is None or isinstance(value, (str, int, float)) else msgspec.to_builtins(value)
+        for value in column
     ]
 
 
@@ -50,15 +50,15 @@ def unified(value: Any) -> Any:
     if isinstance(value, float):
         return int(value) if value.is_integer() and abs(value) < WHOLE_MAX else value
     if isinstance(value, list):
-        return [unified(one) for one in value]
+        return [unified(item) for item in value]
     if isinstance(value, dict):
-        return {name: unified(one) for name, one in value.items()}
+        return {name: unified(item) for name, item in value.items()}
     return value
 
 
 def written_out(column: Sequence[Any]) -> list[bytes | None]:
     """Serialize each value as a table key. Equal values produce the same bytes."""
-    return written_keys([unified(one) for one in storable(column)])
+    return written_keys([unified(value) for value in storable(column)])
 
 
 def unique(values: list[Any]) -> list[Any]:

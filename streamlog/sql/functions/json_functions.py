@@ -95,8 +95,8 @@ def _is_json(text: str | None) -> bool:
 def _concat(decode: Decode, *documents: str) -> str:
     values = [decode(document) for document in documents]
     if all(isinstance(value, dict) for value in values):
-        return _to_json({key: one for value in values for key, one in value.items()})
-    return _to_json([one for value in values for one in (value if isinstance(value, list) else [value])])
+        return _to_json({key: item for value in values for key, item in value.items()})
+    return _to_json([item for value in values for item in (value if isinstance(value, list) else [value])])
 
 
 def _array_contains(document: str | None, wanted: Any) -> bool | None:
@@ -108,7 +108,7 @@ def _array_contains(document: str | None, wanted: Any) -> bool | None:
         return False
     wanted = msgspec.json.decode(_encode(wanted))
     return isinstance(array, list) and any(
-        one == wanted and isinstance(one, bool) == isinstance(wanted, bool) for one in array
+        element == wanted and isinstance(element, bool) == isinstance(wanted, bool) for element in array
     )
 
 
@@ -123,7 +123,7 @@ FUNCTIONS: Final[Definitions] = {
     "JSON_ARRAY_LENGTH": (_of(list, len), INTEGER),
     "JSON_KEYS": (_of(dict, list), STRING_ARRAY),
     "JSON_RECORDS": (
-        _of(dict, lambda fields: {key: _to_json(one) for key, one in fields.items()}),
+        _of(dict, lambda fields: {key: _to_json(field) for key, field in fields.items()}),
         STRING_MAP,
     ),
     "JSON_ITEMS": (_of(list, lambda items: list(map(_to_json, items))), STRING_ARRAY),
@@ -136,7 +136,9 @@ NULL_AWARE: Final[Definitions] = {
 KSQL_FORMS: Final[dict[str, Implementation]] = {
     "JSON_RECORDS": _of(
         dict,
-        lambda fields: {key: one if isinstance(one, str) else _to_json(one) for key, one in fields.items()},
+        lambda fields: {
+            key: field if isinstance(field, str) else _to_json(field) for key, field in fields.items()
+        },
         _decode_as_written,
     ),
     "EXTRACTJSONFIELD": partial(_extract, _decode_as_written),

@@ -18,7 +18,7 @@ class _LongPattern:
     """A pattern that searches for each segment separately, because `search` scans for literals in one pass."""
 
     def __init__(self, segments: list[list[str]], flags: int) -> None:
-        self._first, *self._middle, self._last = (re.compile("".join(one), flags) for one in segments)
+        self._first, *self._middle, self._last = (re.compile("".join(segment), flags) for segment in segments)
         self._last_length = len(segments[-1])
 
     def fullmatch(self, text: str) -> re.Match[str] | None:
@@ -50,7 +50,7 @@ def like_pattern(
     if len(middle) == 1 and not last:  # Nothing after the only searched segment can fail.
         return re.compile(f"{first}.*{middle[0]}.*", flags)
     # A lookahead with a backreference is an atomic group. Python 3.10 has no syntax for those.
-    searches = "".join(f"(?=(?P<s{n}>.*?{one}))(?P=s{n})" for n, one in enumerate(middle) if one)
+    searches = "".join(f"(?=(?P<s{n}>.*?{segment}))(?P=s{n})" for n, segment in enumerate(middle) if segment)
     return re.compile(f"{first}{searches}.*{last}", flags)
 
 

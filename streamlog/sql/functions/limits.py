@@ -39,7 +39,7 @@ def counting_steps(function: Callable[..., Any]) -> Callable[..., Any]:
     def call(*values: Any) -> Any:
         token = _steps.set(_steps.get() or [0])
         try:
-            _spend(sum(len(one) for one in values if isinstance(one, (list, dict, str))))
+            _spend(sum(len(value) for value in values if isinstance(value, (list, dict, str))))
             return function(*values)
         finally:
             _steps.reset(token)

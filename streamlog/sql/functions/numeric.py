@@ -100,7 +100,9 @@ def nan_last(value: Any) -> tuple[bool, Any]:
 
 
 def _extreme(choose: Callable[..., Any]) -> Implementation:
-    return lambda *values: choose((one for one in values if one is not None), key=nan_last, default=None)
+    return lambda *values: choose(
+        (value for value in values if value is not None), key=nan_last, default=None
+    )
 
 
 def _ieee(function: Implementation, on_error: Implementation = lambda *values: math.nan) -> Implementation:
@@ -118,7 +120,7 @@ def _ieee(function: Implementation, on_error: Implementation = lambda *values: m
 
 def _undefined_log(*values: float) -> float:
     *base, value = values
-    return -math.inf if value == 0 and all(one > 0 and one != 1 for one in base) else math.nan
+    return -math.inf if value == 0 and all(number > 0 and number != 1 for number in base) else math.nan
 
 
 def _undefined_power(base: float, exponent: float) -> float:

@@ -34,11 +34,11 @@ def _comparable(left: Any, right: Any) -> tuple[Any, Any]:
         return left, right
     if type(left) is Decimal or type(right) is Decimal:
         return (float(left), float(right)) if {type(left), type(right)} == {Decimal, float} else (left, right)
-    for one, other, is_swapped in ((left, right, False), (right, left, True)):
-        if isinstance(one, (date, time)) and isinstance(other, (str, int)):
-            other = time.fromisoformat(other) if isinstance(one, time) else to_timestamp(other)  # type: ignore[arg-type]
-            one = one if isinstance(one, time) else to_timestamp(one)
-            return (other, one) if is_swapped else (one, other)
+    for first, other, is_swapped in ((left, right, False), (right, left, True)):
+        if isinstance(first, (date, time)) and isinstance(other, (str, int)):
+            other = time.fromisoformat(other) if isinstance(first, time) else to_timestamp(other)  # type: ignore[arg-type]
+            first = first if isinstance(first, time) else to_timestamp(first)
+            return (other, first) if is_swapped else (first, other)
     if type(left) is date or type(right) is date:
         return to_timestamp(left), to_timestamp(right)
     return left, right
@@ -109,22 +109,22 @@ def _moved(left: Any, right: Any, sign: int) -> Any:
 def _apart(left: Any, right: Any) -> timedelta | int | None:
     """Return the interval between two timestamps, or the number of days between two dates."""
     try:
-        one, other = to_moment(left), to_moment(right)
+        first, other = to_moment(left), to_moment(right)
     except (ValueError, TypeError, OverflowError):
         return None
-    if isinstance(one, datetime) or isinstance(other, datetime):
-        return to_timestamp(one) - to_timestamp(other)
-    return (one - other).days
+    if isinstance(first, datetime) or isinstance(other, datetime):
+        return to_timestamp(first) - to_timestamp(other)
+    return (first - other).days
 
 
 def _product(left: Any, right: Any) -> Any:
     if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
         return left * right if type(left) is type(right) is int else EXACT.multiply(left, right)
-    for one, other in ((left, right), (right, left)):
-        if isinstance(one, timedelta) and isinstance(other, _NUMBERS):
-            return one * float(other)
-        if isinstance(one, Months) and isinstance(other, int):
-            return Months(one.count * other)
+    for first, other in ((left, right), (right, left)):
+        if isinstance(first, timedelta) and isinstance(other, _NUMBERS):
+            return first * float(other)
+        if isinstance(first, Months) and isinstance(other, int):
+            return Months(first.count * other)
     return _numbers(left, right, operator.mul)
 
 
@@ -218,7 +218,7 @@ def is_in(value: Any, values: Sequence[Any], is_not: bool) -> bool | None:
     """Evaluate IN. The result is NULL if the value is NULL, or if it is not found and the list has a NULL."""
     if value is None:
         return None
-    if any(one is not None and OPERATORS["="](value, one) for one in values):
+    if any(candidate is not None and OPERATORS["="](value, candidate) for candidate in values):
         return not is_not
     return None if None in values else is_not
 

@@ -142,9 +142,15 @@ def _wrapped(
 
 def _arity(function: Implementation) -> tuple[int, int | None]:
     parameters = list(signature(function).parameters.values())
-    plain = [one for one in parameters if one.kind in (one.POSITIONAL_ONLY, one.POSITIONAL_OR_KEYWORD)]
-    is_variadic = any(one.kind is one.VAR_POSITIONAL for one in parameters)
-    return sum(one.default is one.empty for one in plain), None if is_variadic else len(plain)
+    plain = [
+        parameter
+        for parameter in parameters
+        if parameter.kind in (parameter.POSITIONAL_ONLY, parameter.POSITIONAL_OR_KEYWORD)
+    ]
+    is_variadic = any(parameter.kind is parameter.VAR_POSITIONAL for parameter in parameters)
+    return sum(parameter.default is parameter.empty for parameter in plain), None if is_variadic else len(
+        plain
+    )
 
 
 def _register_all(*tables: Definitions, **options: Any) -> None:

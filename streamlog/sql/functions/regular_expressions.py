@@ -198,7 +198,7 @@ def _replace(text: str, pattern: str, replacement: str, flags: str = "") -> Any:
 
     def checked(match: Any) -> Any:
         nonlocal length
-        length += len(template) + template.count("\\") * max(len(one or "") for one in match[:])
+        length += len(template) + template.count("\\") * max(len(group or "") for group in match[:])
         check_length("REGEXP_REPLACE", length, 0)
         return match.expand(template)
 

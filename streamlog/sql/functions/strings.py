@@ -108,7 +108,7 @@ def _split(text: Any, delimiter: Any) -> list[Any]:
         check_elements("SPLIT", text.count(delimiter) + 1 if delimiter else len(text))
     if delimiter:
         return list(text.split(delimiter))
-    return [bytes([one]) for one in text] if isinstance(text, bytes) else list(text)
+    return [bytes([byte]) for byte in text] if isinstance(text, bytes) else list(text)
 
 
 def _split_part(text: str, delimiter: str, number: int) -> Any:
@@ -154,7 +154,7 @@ def _concat_ws(separator: str | None, *parts: Any) -> Any:
 def _concat_bytes(separator: bytes | None, *parts: Any) -> Any:
     if separator is None:
         return None
-    data = [one if isinstance(one, bytes) else text_of(one).encode() for one in parts if one is not None]
+    data = [part if isinstance(part, bytes) else text_of(part).encode() for part in parts if part is not None]
     return joined("CONCAT", separator, data)
 
 

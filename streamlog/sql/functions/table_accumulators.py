@@ -66,7 +66,7 @@ class _DoubleTotal(Aggregate):
         return [*counts, *_terms(state[4:] + partial[4:])]
 
     def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return self.join(state, [-one for one in partial])
+        return self.join(state, [-term for term in partial])
 
     def result(self, state: list[Any]) -> float | None:
         count, nans, above, below, *terms = state

@@ -147,9 +147,9 @@ def unit_of(name: str, units: tuple[str, ...] = UNITS) -> str:
         ValueError: The unit is not in `units`. The message suggests the closest match.
     """
     plain = name.strip().lower()
-    for one in (plain, plain.removesuffix("s"), _SHORT.get(plain, "")):
-        if one in units:
-            return one
+    for spelling in (plain, plain.removesuffix("s"), _SHORT.get(plain, "")):
+        if spelling in units:
+            return spelling
     near = closest(plain, units)
     raise ValueError(
         f"unknown time unit {name!r}"
@@ -171,13 +171,13 @@ def interval_of(text: str) -> timedelta | Months:
         size = timedelta(hours=int(clock[2]), minutes=int(clock[3]), seconds=float(clock[4] or 0))
         span, rest = -size if clock[1] == "-" else size, rest[: clock.start()]
     found = list(re.finditer(r"\s*([+-]?\d+(?:\.\d+)?)\s*([A-Za-z]+)", rest))
-    if "".join(one.group() for one in found) != rest.rstrip() or not (found or clock):
+    if "".join(match.group() for match in found) != rest.rstrip() or not (found or clock):
         raise ValueError(f"invalid interval {text!r}; expected a form such as '2 hours'")
-    for one in found:
-        unit = unit_of(one[2])
+    for match in found:
+        unit = unit_of(match[2])
         if unit in SPANS:
-            span += float(one[1]) * SPANS[unit]
-        elif (count := float(one[1]) * MONTHS[unit]).is_integer():
+            span += float(match[1]) * SPANS[unit]
+        elif (count := float(match[1]) * MONTHS[unit]).is_integer():
             months += int(count)
         else:
             raise ValueError(f"invalid interval {text!r}: the number of months must be an integer")
@@ -243,7 +243,7 @@ def _part(name: str) -> str:
 def between(unit: str, start: Any, end: Any) -> int:
     """Count the unit boundaries between two timestamps. For example, 23:59 to 00:01 is one day."""
     unit = unit_of(unit)
-    low, high = (to_timestamp(truncated(unit, one)) for one in (start, end))
+    low, high = (to_timestamp(truncated(unit, value)) for value in (start, end))
     if unit in MONTHS:
         return ((high.year - low.year) * 12 + high.month - low.month) // MONTHS[unit]
     return (high - low) // SPANS[unit]

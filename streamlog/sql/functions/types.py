@@ -117,7 +117,10 @@ def decimal_error(type: SqlType) -> str | None:
     """Return an error message if a new declaration has a DECIMAL with an invalid precision or scale."""
     if type.precision is not None and not max(1, type.scale or 0) <= type.precision <= PRECISION_MAX:
         return f"invalid type {type}: the precision must be from 1 to {PRECISION_MAX}, and at least the scale"
-    nested = [*([] if type.element is None else [type.element]), *(one for _, one in type.fields)]
+    nested = [
+        *([] if type.element is None else [type.element]),
+        *(field_type for _, field_type in type.fields),
+    ]
     return next(filter(None, map(decimal_error, nested)), None)
 
 
@@ -130,7 +133,9 @@ def type_of_value(value: object) -> SqlType:
     if isinstance(value, list):
         return SqlType("ARRAY", type_of_value(value[0]) if value else UNKNOWN)
     if isinstance(value, dict):
-        return SqlType("STRUCT", fields=tuple((str(name), type_of_value(one)) for name, one in value.items()))
+        return SqlType(
+            "STRUCT", fields=tuple((str(name), type_of_value(item)) for name, item in value.items())
+        )
     for kind, type in (
         (float, DOUBLE), (str, STRING), (bytes, BYTES), (datetime, TIMESTAMP), (date, DATE), (time, TIME),
         (Decimal, DECIMAL), (timedelta, INTERVAL), (Months, INTERVAL),
@@ -264,9 +269,9 @@ def loses_values(given: Any, converted: Any) -> bool:
     if isinstance(given, list) and isinstance(converted, list):
         return any(map(loses_values, given, converted))
     if isinstance(given, dict) and isinstance(converted, dict):
-        by_name = {str(name).upper(): one for name, one in given.items()}
+        by_name = {str(name).upper(): item for name, item in given.items()}
         return any(
-            loses_values(given.get(name, by_name.get(name.upper())), one) for name, one in converted.items()
+            loses_values(given.get(name, by_name.get(name.upper())), item) for name, item in converted.items()
         )
     return False
 
@@ -367,17 +372,17 @@ def _to_bytes(value: Any) -> bytes | None:
 def _to_list(value: Any, to: SqlType) -> list[Any]:
     if not isinstance(value, (list, tuple)):
         raise TypeError
-    return [cast(one, to.element or UNKNOWN) for one in value]
+    return [cast(item, to.element or UNKNOWN) for item in value]
 
 
 def _to_map(value: Any, to: SqlType) -> dict[str, Any]:
-    return {str(key): cast(one, to.element or UNKNOWN) for key, one in value.items()}
+    return {str(key): cast(item, to.element or UNKNOWN) for key, item in value.items()}
 
 
 def _to_struct(value: Any, to: SqlType) -> dict[str, Any]:
     if not to.fields:
         return dict(value)
-    by_name = {str(name).upper(): one for name, one in value.items()}
+    by_name = {str(name).upper(): item for name, item in value.items()}
     return {name: cast(by_name.get(name.upper()), type) for name, type in to.fields}
 
 

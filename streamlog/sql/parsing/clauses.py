@@ -67,7 +67,7 @@ def _check_window(text: str, window: Window) -> None:
 
 
 def _check_literals(text: str, call: Call) -> None:
-    values = [one.value if isinstance(one, Literal) else None for one in call.arguments]
+    values = [argument.value if isinstance(argument, Literal) else None for argument in call.arguments]
     if error := check_constants(call.name, values.__getitem__, len(values), IN_NEW_STATEMENTS):
         argument = call.arguments[error[0]]
         raise error_at(text, argument.at, argument.width, error[1])

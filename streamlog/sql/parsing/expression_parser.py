@@ -305,7 +305,8 @@ class ExpressionParser:
             inner = self._list(self._expression, ")")
             if self._take("=>"):
                 names = [
-                    one.name if isinstance(one, Name) else self._fail(["names before =>"]) for one in inner
+                    parameter.name if isinstance(parameter, Name) else self._fail(["names before =>"])
+                    for parameter in inner
                 ]
                 return Lambda(tuple(names), self._expression(), at=at, width=width)
             if len(inner) != 1:

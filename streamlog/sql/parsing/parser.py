@@ -124,7 +124,7 @@ class _Parser(QueryParser):
             statement = self._statement()
             own = slice(parameters, self._parameters)
             types = tuple(
-                one for one in parts_of(statement) if isinstance(one, Type) and one.name not in _TYPES
+                part for part in parts_of(statement) if isinstance(part, Type) and part.name not in _TYPES
             )
             found.append(
                 ScriptStatement(statement, self._text_from(begin), own, has_counts(statement), types)

@@ -78,7 +78,7 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
     if name in TAKE_UNITS and isinstance(given[0], Name) and given[0].source is None:
         return Literal(given[0].name, at=given[0].at, width=given[0].width), *given[1:]
     if name == "TOPK" and len(given) > 2:
-        fields = [("sort_col", given[0]), *((f"col{n}", one) for n, one in enumerate(given[1:-1]))]
+        fields = [("sort_col", given[0]), *((f"col{n}", argument) for n, argument in enumerate(given[1:-1]))]
         return MakeStruct(tuple(fields), at=given[0].at, width=given[0].width), given[-1]
     return given
 
@@ -131,15 +131,17 @@ def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
             parser._need(word)
         condition = parser._expression()
         parser._need(")")
-        if any(isinstance(one, Literal) and one.value is False for one in arguments[1:]):
+        if any(isinstance(argument, Literal) and argument.value is False for argument in arguments[1:]):
             raise error_at(
                 parser._text, call.at, call.width, "FILTER cannot be combined with ignoreNulls = FALSE"
             )
         if not arguments or isinstance(arguments[0], Star):
             arguments = (Literal(1), *arguments[1:])
         arguments = tuple(
-            one if number and isinstance(one, Literal) else Case(None, ((condition, one),), None)
-            for number, one in enumerate(arguments)
+            argument
+            if number and isinstance(argument, Literal)
+            else Case(None, ((condition, argument),), None)
+            for number, argument in enumerate(arguments)
         )
     if parser._is("OVER") and parser._is_call():
         parser._need("OVER")
@@ -276,11 +278,11 @@ def without_using(query: Query) -> Query:
 
     select = tuple(
         replace(
-            one,
-            expression=changed(one.expression, change),
-            alias=one.alias or _name_of(one.expression, merged),
+            item,
+            expression=changed(item.expression, change),
+            alias=item.alias or _name_of(item.expression, merged),
         )
-        for one in query.select
+        for item in query.select
     )
     fields = {
         name: changed(getattr(query, name), change) for name in ("where", "group_by", "having", "order_by")

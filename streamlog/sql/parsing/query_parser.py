@@ -35,11 +35,11 @@ _OF_ROWS: Final = ("select", "source", "joins", "window", "where", "group_by", "
 """The clauses that are evaluated before DISTINCT."""
 
 
-def _united(begin: Token, one: Query, others: Sequence[tuple[str, Query]]) -> Query:
+def _united(begin: Token, first: Query, others: Sequence[tuple[str, Query]]) -> Query:
     """Combine queries with set operations into one query, positioned at the token `begin`."""
     place: dict[str, Any] = {"at": begin.at, "width": begin.width}
     everything = Selected(Star(**place), **place)
-    return Query((everything,), TableReference("", None, one, tuple(others), **place), **place)
+    return Query((everything,), TableReference("", None, first, tuple(others), **place), **place)
 
 
 class QueryParser(ExpressionParser):
@@ -55,8 +55,8 @@ class QueryParser(ExpressionParser):
             self._take("DISTINCT")
             other = self._rewritten(self._rows())
             if kind == "INTERSECT" and others:  # INTERSECT binds tighter than UNION and EXCEPT.
-                kind, one = others.pop()
-                other = _united(begin, one, [("INTERSECT", other)])
+                kind, previous = others.pop()
+                other = _united(begin, previous, [("INTERSECT", other)])
             others.append((f"{kind} ALL" if is_all else kind, other))
         if others:
             made = _united(begin, self._rewritten(made), others)
@@ -95,7 +95,7 @@ class QueryParser(ExpressionParser):
         is_grouped = bool(query.group_by)
         query = time_windows.with_group_window(self._text, query)
         if query.is_distinct and (
-            is_grouped or any(isinstance(part, Over) for one in query.select for part in parts_of(one))
+            is_grouped or any(isinstance(part, Over) for item in query.select for part in parts_of(item))
         ):
             place: dict[str, Any] = {"at": query.at, "width": query.width}
             rows = {name: getattr(query, name) for name in _OF_ROWS}
@@ -117,7 +117,7 @@ class QueryParser(ExpressionParser):
         left = list(names)
         while name := self._take(*left):
             field = "offset" if name == "OFFSET" else "limit"
-            left = [one for one in left if (one == "OFFSET") is not (name == "OFFSET")]
+            left = [keyword for keyword in left if (keyword == "OFFSET") is not (name == "OFFSET")]
             if name == "FETCH":
                 self._need("FIRST", "NEXT")
             if self._is("?"):
@@ -224,15 +224,19 @@ class QueryParser(ExpressionParser):
         if is_added and query.source.query is not None and not query.order_by:
             inner = self._with_columns(query.source.query, columns, word)
             return replace(query, source=replace(query.source, query=inner))
-        if len(columns) != len(query.select) or any(isinstance(one.expression, Star) for one in query.select):
+        if len(columns) != len(query.select) or any(
+            isinstance(item.expression, Star) for item in query.select
+        ):
             message = (
                 f"a list of {len(columns)} column names requires a query that selects as many, without *"
             )
             raise error_at(self._text, word.at, word.width, message)
-        own = [replace(one, alias=one.alias or f"column {number}") for number, one in enumerate(query.select)]
+        own = [
+            replace(item, alias=item.alias or f"column {number}") for number, item in enumerate(query.select)
+        ]
         select = tuple(
-            Selected(Name(str(one.alias), **place), name, **place)
-            for one, name in zip(own, columns, strict=True)
+            Selected(Name(str(item.alias), **place), name, **place)
+            for item, name in zip(own, columns, strict=True)
         )
         return Query(select, TableReference("", None, replace(query, select=tuple(own)), **place), **place)
 

@@ -87,7 +87,7 @@ def _window(text: str, call: Call) -> Window:
     time, *intervals = call.arguments
     if len(intervals) != 1 + (call.name == "HOP"):
         raise error_at(text, call.at, call.width, f"{call.name} takes a time and {_INTERVALS[call.name]}")
-    *advance_ms, size_ms = (_interval_ms(text, one) for one in intervals)
+    *advance_ms, size_ms = (_interval_ms(text, interval) for interval in intervals)
     return Window(
         KINDS[call.name], size_ms, next(iter(advance_ms), None), time=time, at=call.at, width=call.width
     )
@@ -111,7 +111,11 @@ def _has_interval(node: Node, names: Sequence[str]) -> bool:
 
 def with_group_window(text: str, query: Query) -> Query:
     """Move TUMBLE, HOP or SESSION from GROUP BY to the query's window, and rewrite the calls for its bounds."""
-    calls = [one for one in query.group_by if isinstance(one, Call) and _has_interval(one, list(KINDS))]
+    calls = [
+        expression
+        for expression in query.group_by
+        if isinstance(expression, Call) and _has_interval(expression, list(KINDS))
+    ]
     if not calls:
         return query
     call = calls[-1]
@@ -136,16 +140,16 @@ def with_group_window(text: str, query: Query) -> Query:
         return Call("FROM_UNIXTIME", (time,), **place)
 
     select = tuple(
-        one
-        if (expression := changed(one.expression, bound)) == one.expression
-        else replace(one, expression=expression, alias=one.alias or name_of(one.expression, number))
-        for number, one in enumerate(query.select, 1)
+        item
+        if (expression := changed(item.expression, bound)) == item.expression
+        else replace(item, expression=expression, alias=item.alias or name_of(item.expression, number))
+        for number, item in enumerate(query.select, 1)
     )
     return replace(
         query,
         select=select,
         window=window,
-        group_by=tuple(one for one in query.group_by if one is not call),
+        group_by=tuple(expression for expression in query.group_by if expression is not call),
         having=changed(query.having, bound),
         order_by=changed(query.order_by, bound),
     )

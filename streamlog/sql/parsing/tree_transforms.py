@@ -39,8 +39,8 @@ def columns_in(node: Any, of_lambda: frozenset[str] = frozenset()) -> Iterator[N
         of_lambda: The parameter names of enclosing lambdas, which do not refer to columns.
     """
     if isinstance(node, tuple):
-        for one in node:
-            yield from columns_in(one, of_lambda)
+        for child in node:
+            yield from columns_in(child, of_lambda)
     elif isinstance(node, Name):
         if not _is_one_of(node, of_lambda):
             yield node
@@ -67,8 +67,8 @@ def _nodes_in(value: Any) -> Iterator[Node]:
     if isinstance(value, Node):
         yield from parts_of(value)
     elif isinstance(value, tuple):
-        for one in value:
-            yield from _nodes_in(one)
+        for item in value:
+            yield from _nodes_in(item)
 
 
 def has_counts(statement: Node) -> bool:
@@ -87,7 +87,7 @@ def with_counts(text: str, statement: Any, parameters: Sequence[Any]) -> Any:
         counts = getattr(node, "counts", ())
         if not counts:
             return None
-        numbers = {name: _count(text, name, one, parameters) for name, one in counts}
+        numbers = {name: _count(text, name, count, parameters) for name, count in counts}
         return changed(replace(node, counts=(), **numbers), change)  # type: ignore[no-any-return]
 
     return changed(statement, change)
@@ -139,14 +139,14 @@ def changed(node: Any, change: Callable[[Node], Node | None]) -> Any:
     are never replaced.
     """
     if isinstance(node, tuple):
-        return tuple(changed(one, change) for one in node)
+        return tuple(changed(child, change) for child in node)
     if not isinstance(node, Node):
         return node
     found = change(node)
     if found is not None:
         return found
     names = _names_of(node)
-    within = (lambda one: None if _is_one_of(one, names) else change(one)) if names else change
+    within = (lambda child: None if _is_one_of(child, names) else change(child)) if names else change
     fields = {name: changed(getattr(node, name), within) for name in node.__struct_fields__}
     return type(node)(**fields)
 

@@ -100,10 +100,10 @@ class Planner:
         return None, self.topic(name, before=before)
 
     def _unknown(self, text: str, source: syntax.TableReference) -> SqlError:
-        declared = [one.name for one in self._catalogue.entries().values() if one.create]
+        declared = [entry.name for entry in self._catalogue.entries().values() if entry.create]
         names = list(dict.fromkeys([*declared, *self.topics]))
-        similar = closest(source.name.upper(), [one.upper() for one in names])
-        hint = f"; did you mean {next(one for one in names if one.upper() == similar)}?" if similar else ""
+        similar = closest(source.name.upper(), [name.upper() for name in names])
+        hint = f"; did you mean {next(name for name in names if name.upper() == similar)}?" if similar else ""
         existing = ", ".join(names[:8]) + (", ..." if len(names) > 8 else "") or "none"
         message = f"there is no stream, table or topic {source.name!r}{hint}; there are {existing}"
         return error_at(text, source.at, source.width, message)
@@ -275,7 +275,7 @@ def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Que
     delays = [side.grace_ms for side in sides if not side.is_table]
     grace_ms = query.grace_ms
     if grace_ms is None and delays and None not in delays:
-        grace_ms = max(one or 0 for one in delays)
+        grace_ms = max(delay_ms or 0 for delay_ms in delays)
 
     def with_default(node: Any) -> Any:
         return node if node is None or node.grace_ms is not None else replace(node, grace_ms=grace_ms)
@@ -333,4 +333,6 @@ def _is_equality(condition: syntax.Expression) -> bool:
 
 def spelled(wanted: str, names: Sequence[str]) -> str | None:
     """Find `wanted` in `names`, preferring an exact match to a case-insensitive one, or return None."""
-    return wanted if wanted in names else next((one for one in names if one.upper() == wanted.upper()), None)
+    return (
+        wanted if wanted in names else next((name for name in names if name.upper() == wanted.upper()), None)
+    )

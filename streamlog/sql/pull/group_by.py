@@ -59,11 +59,13 @@ def grouped(
     folding = _Folding(plan.folds)
     try:
         for count, block in blocks:
-            columns = [_argument(plan.rows, one.fold, block, count) for one in folding.arguments]
+            columns = [_argument(plan.rows, argument.fold, block, count) for argument in folding.arguments]
             if is_single:
                 folding.add(count, None, columns)
                 continue
-            keys = groups.of([plan.rows.compute(one, block, count) for one in plan.groups], count, is_plain)
+            keys = groups.of(
+                [plan.rows.compute(group, block, count) for group in plan.groups], count, is_plain
+            )
             if windows is None:
                 folding.add(count, keys, columns)
             else:
@@ -90,13 +92,13 @@ def grouped(
 
 def _argument(rows: ExpressionEvaluator, fold: AggregateCall, block: Block, count: int) -> Sequence[Any]:
     """Evaluate the arguments of an aggregate for each row."""
-    given = [rows.compute(one, block, count) for one in fold.arguments]
+    given = [rows.compute(argument, block, count) for argument in fold.arguments]
     for number, column in enumerate(given) if fold.takes_numbers else ():
         is_numeric = representatives(column) is not column and not isinstance(column[0], str)
         if not is_numeric or _needs_conversion(fold):
             given[number] = numbers_only(column, fold.types[number])
     if _skips_strings(fold):
-        given[0] = [None if isinstance(one, str) else one for one in given[0]]
+        given[0] = [None if isinstance(value, str) else value for value in given[0]]
     if len(given) == 1:
         return given[0]
     return [None if None in row else row for row in zip(*given, strict=True)]
@@ -242,15 +244,15 @@ class _Folding:
     @property
     def _counted(self) -> _Argument | None:
         """The argument whose buffer also provides the row counts, if any."""
-        return next((one for one in self.arguments if one.is_buffered), None)
+        return next((argument for argument in self.arguments if argument.is_buffered), None)
 
     def add(self, count: int, keys: Sequence[Any] | None, columns: Sequence[Sequence[Any]]) -> None:
         """Add rows, given their group keys and a column for each argument. See `_Argument.add`."""
         counted = self._counted
         if counted is None:
             self._counts.update({(): count} if keys is None else keys)
-        for one, column in zip(self.arguments, columns, strict=True):
-            one.add(keys, column, keeps_all=one is counted and self._has_row_count)
+        for argument, column in zip(self.arguments, columns, strict=True):
+            argument.add(keys, column, keeps_all=argument is counted and self._has_row_count)
         self._blocks += 1
         if self._blocks % _BUFFERED_BLOCKS == 0:
             self._flush()
@@ -258,19 +260,24 @@ class _Folding:
     def _flush(self) -> None:
         if (counted := self._counted) is not None:
             self._counts.update({key: len(values) for key, values in counted.by_key.items()})
-        for one in self.arguments:
-            one.flush()
+        for argument in self.arguments:
+            argument.flush()
 
     def end(self) -> tuple[list[Any], list[list[Any]]]:
         """Return the keys in order of appearance, and columns of the row counts and each aggregate's partials."""
         self._flush()
         keys, counts = list(self._counts), list(self._counts.values())
-        return keys, [counts, *(counts if one is None else one.end(keys) for one in self._partials)]
+        return keys, [
+            counts,
+            *(counts if partials is None else partials.end(keys) for partials in self._partials),
+        ]
 
 
 def _without_nulls(by_key: dict[Any, list[Any]]) -> dict[Any, list[Any]]:
     return {
-        key: kept for key, values in by_key.items() if (kept := [one for one in values if one is not None])
+        key: kept
+        for key, values in by_key.items()
+        if (kept := [value for value in values if value is not None])
     }
 
 
@@ -311,12 +318,12 @@ def _sessions(
 ) -> tuple[list[Any], list[list[Any]]]:
     """Merge per-timestamp partial aggregates into session windows."""
     parts = [COUNT_ROWS.make(None), *(fold.aggregate for fold in folds)]
-    aggregates = Aggregates(None, {str(number): one for number, one in enumerate(parts)})
+    aggregates = Aggregates(None, {str(number): part for number, part in enumerate(parts)})
     by_group: dict[Any, list[Any]] = {}
     rows = zip(keys, zip(*partials, strict=True), strict=True)
-    for (time, _, *group), partial in sorted(rows, key=lambda one: int(one[0][0])):
+    for (time, _, *group), partial in sorted(rows, key=lambda row: int(row[0][0])):
         kept = by_group.setdefault(tuple(group), [])
         kept[-1:] = windows.add(kept[-1:], time, partial, aggregates, -1) or []
-    found = [(group, one) for group, sessions in by_group.items() for one in sessions]
+    found = [(group, session) for group, sessions in by_group.items() for session in sessions]
     states = [[state[number] for _, (*_, state) in found] for number in range(1, len(parts))]
     return [(start, end, *group) for group, (start, end, _) in found], states

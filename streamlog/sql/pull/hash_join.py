@@ -98,8 +98,8 @@ def _smaller_first(left: HashJoinInput, right: HashJoinInput) -> tuple[HashJoinI
             break
         buffers[side].append(pair)
         counts[side] += pair[0]
-    for one, buffer in zip(sides, buffers, strict=True):
-        one.blocks = _resumed(buffer, one.blocks)
+    for join_input, buffer in zip(sides, buffers, strict=True):
+        join_input.blocks = _resumed(buffer, join_input.blocks)
     return sides[side], sides[1 - side]
 
 
@@ -137,7 +137,7 @@ class _Index:
         if not is_unique:
             yield from _expanded(found)
         elif has_none(found):
-            mask = [one is not None for one in found]
+            mask = [match is not None for match in found]
             yield range(count), list(compress(range(count), mask)), list(compress(found, mask))
         else:
             yield range(count), range(count), found
@@ -169,9 +169,9 @@ def _keys(columns: Sequence[Sequence[Any]], count: int, conversions: Sequence[st
     converted = []
     for column, conversion in zip(columns, conversions, strict=True):
         if conversion == "float":
-            column = [float(one) if type(one) is Decimal else one for one in column]
+            column = [float(value) if type(value) is Decimal else value for value in column]
         elif conversion:
-            column = [to_timestamp(one) if type(one) is date else one for one in column]
+            column = [to_timestamp(value) if type(value) is date else value for value in column]
         converted.append(GroupKeys([True]).of([column], count, True) if conversion == "bytes" else column)
     if len(converted) == 1:
         return converted[0]

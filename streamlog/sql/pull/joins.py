@@ -128,7 +128,7 @@ class JoinedRows:
                 found.right.append(pair[1])
             elif not (isinstance(part, syntax.Literal) and part.value is True):
                 found.rest = part if found.rest is None else syntax.Binary("AND", found.rest, part)
-        for part in self._where if all(one.kind == "INNER" for one in self._joins) else ():
+        for part in self._where if all(join.kind == "INNER" for join in self._joins) else ():
             try:
                 pair = self._pair(number, part)
             except SqlError:  # The condition refers to a source that is joined later.
@@ -147,7 +147,7 @@ class JoinedRows:
         """Return the (left, right) operands of an equality between the two sides of a join, or None."""
         if not isinstance(part, syntax.Binary) or part.operator != "=":
             return None
-        of = [self._numbers(number, one) for one in (part.left, part.right)]
+        of = [self._numbers(number, operand) for operand in (part.left, part.right)]
         if not all(of):
             return None
         if max(of[0]) < number and of[1] == {number}:
@@ -193,7 +193,7 @@ class JoinedRows:
         left = [name for name in needed if _number_of(name) < number]
         right = [name for name in needed if _number_of(name) == number]
         are_times = [
-            any(rows.check(one).type.name in MOMENTS for one in pair)
+            any(rows.check(operand).type.name in MOMENTS for operand in pair)
             for pair in zip(on.left, on.right, strict=True)
         ]
         left_keys, right_keys = (partial(_keys, rows, side, are_times) for side in (on.left, on.right))
@@ -246,7 +246,7 @@ def _keys(
     count: int,
 ) -> list[Sequence[Any]]:
     """Compute join key columns, converting those that are compared with a date or timestamp to timestamps."""
-    columns = [rows.compute(one, block, count) for one in expressions]
+    columns = [rows.compute(expression, block, count) for expression in expressions]
     return [
         list(map(_timestamp, column)) if is_time else column
         for column, is_time in zip(columns, are_times, strict=True)

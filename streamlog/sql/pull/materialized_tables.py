@@ -82,7 +82,7 @@ class MaterializedTable:
             if isinstance(column.expression, syntax.Name) and column.expression.name in groups
         }
         """The result columns that are part of the key, with their positions in it."""
-        self._types = [persistent.plan.rows.check(one).type for one in persistent.plan.groups]
+        self._types = [persistent.plan.rows.check(group).type for group in persistent.plan.groups]
         self._view: tuple[Streams, StoreView] | None = None
         self._compared: list[_Compared] = []
         self.parameters: Sequence[Any] = ()
@@ -100,14 +100,18 @@ class MaterializedTable:
 
     def narrowed(self, where: syntax.Expression | None, parameters: Sequence[Any]) -> MaterializedTable:
         """Return a copy that reads only the keys and windows that can match the WHERE clause."""
-        found = [] if where is None else [one for part in conditions_of(where) for one in _compared(part)]
+        found = (
+            []
+            if where is None
+            else [comparison for part in conditions_of(where) for comparison in _compared(part)]
+        )
         names = {name.upper(): name for name in (*self._groups, "windowstart")}
         narrow = copy(self)
         narrow.parameters = parameters
         narrow._compared = [
-            _Compared(names[one.column.upper()], one.sign, one.value)
-            for one in found
-            if one.column.upper() in names
+            _Compared(names[comparison.column.upper()], comparison.sign, comparison.value)
+            for comparison in found
+            if comparison.column.upper() in names
         ]
         return narrow
 
@@ -140,26 +144,28 @@ class MaterializedTable:
         keys, states = view.written(*self._range(), since_ms, until_ms)
         return keys, self._results(_Batch(keys, states))  # type: ignore[arg-type]
 
-    def _value(self, one: _Compared) -> Any:
+    def _value(self, comparison: _Compared) -> Any:
         return (
-            self.parameters[one.value.number] if isinstance(one.value, syntax.Parameter) else one.value.value
+            self.parameters[comparison.value.number]
+            if isinstance(comparison.value, syntax.Parameter)
+            else comparison.value.value
         )
 
     def _range(self) -> tuple[bytes, bytes | None]:
         """Return the range of keys that can match the conditions. The end is exclusive."""
         values: dict[int, Any] = {}
         start, end = b"", None
-        for one in self._compared:
-            number = self._groups.get(one.column)
+        for comparison in self._compared:
+            number = self._groups.get(comparison.column)
             if number is None:
                 continue
-            value, type = self._value(one), self._types[number].name
-            if one.sign == "=" and (type in _KEYS or (type == "ANY" and isinstance(value, str))):
+            value, type = self._value(comparison), self._types[number].name
+            if comparison.sign == "=" and (type in _KEYS or (type == "ANY" and isinstance(value, str))):
                 values[number] = value if type == "ANY" else cast(value, self._types[number])
             # Strings sort in the same order as their UTF-8 bytes.
             elif type == "STRING" and len(self._types) == 1 and isinstance(value, str):
-                limit = value.encode() + b"\0" * (one.sign in (">", "<="))
-                if one.sign in (">", ">="):
+                limit = value.encode() + b"\0" * (comparison.sign in (">", "<="))
+                if comparison.sign in (">", ">="):
                     start = max(start, limit)
                 else:
                     end = limit if end is None else min(end, limit)
@@ -172,14 +178,14 @@ class MaterializedTable:
     def _span(self) -> tuple[int, int | None]:
         """Return the range of window start times that can match the conditions. The end is exclusive."""
         since_ms, until_ms = 0, None
-        for one in self._compared:
-            value = self._value(one)
-            if one.column != "windowstart" or not isinstance(value, int):
+        for comparison in self._compared:
+            value = self._value(comparison)
+            if comparison.column != "windowstart" or not isinstance(value, int):
                 continue
-            if one.sign in ("=", ">", ">="):
-                since_ms = max(since_ms, value + (one.sign == ">"))
-            if one.sign in ("=", "<", "<="):
-                end_ms = value + (one.sign != "<")
+            if comparison.sign in ("=", ">", ">="):
+                since_ms = max(since_ms, value + (comparison.sign == ">"))
+            if comparison.sign in ("=", "<", "<="):
+                end_ms = value + (comparison.sign != "<")
                 until_ms = end_ms if until_ms is None else min(until_ms, end_ms)
         return since_ms, until_ms
 
@@ -232,5 +238,9 @@ def _compared(part: syntax.Expression) -> list[_Compared]:
             return [_Compared(part.right.name, _MIRRORED[part.operator], part.left)]
     if isinstance(part, syntax.Between) and not part.is_not and isinstance(part.operand, syntax.Name):
         limits = ((">=", part.low), ("<=", part.high))
-        return [_Compared(part.operand.name, sign, one) for sign, one in limits if isinstance(one, constants)]
+        return [
+            _Compared(part.operand.name, sign, limit)
+            for sign, limit in limits
+            if isinstance(limit, constants)
+        ]
     return []

@@ -67,7 +67,7 @@ class PreparedQueries:
 
     def _is_right(self, ready: _Ready) -> bool:
         is_same = ready.catalogue_end == self._context.catalogue.end
-        return is_same and all(FUNCTIONS.get(name) is one for name, one in ready.functions.items())
+        return is_same and all(FUNCTIONS.get(name) is function for name, function in ready.functions.items())
 
     def _made_ready(self, text: str, query: syntax.Query, parameters: ParameterValues) -> _Ready | None:
         """Compile a query for reuse, or return None if it cannot be cached."""
@@ -95,5 +95,9 @@ class PreparedQueries:
             return None
         calls = {part.name for part in parts_of(query) if isinstance(part, syntax.Call)}
         return _Ready(
-            question, table, end, context.queries_behind([name]), {one: FUNCTIONS.get(one) for one in calls}
+            question,
+            table,
+            end,
+            context.queries_behind([name]),
+            {call: FUNCTIONS.get(call) for call in calls},
         )

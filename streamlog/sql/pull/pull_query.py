@@ -125,12 +125,16 @@ class PullQuery:
         self._overs: list[syntax.Over] = []
         """The window function calls (OVER), which are computed before the other expressions."""
         self._results = plan.results
-        if any(isinstance(part, syntax.Over) for one in self._expressions for part in parts_of(one)):
+        if any(
+            isinstance(part, syntax.Over) for expression in self._expressions for part in parts_of(expression)
+        ):
             if self._exploded.cubes:
                 message = "EXPLODE cannot be combined with OVER; move EXPLODE to a subquery"
                 raise error_at(text, query.at, query.width, message)
-            self._expressions = [changed(one, self._column_of) for one in self._expressions]
-            types = {f"over {number}": plan.results.check(one).type for number, one in enumerate(self._overs)}
+            self._expressions = [changed(expression, self._column_of) for expression in self._expressions]
+            types = {
+                f"over {number}": plan.results.check(call).type for number, call in enumerate(self._overs)
+            }
             self._results = plan.results.with_more(types)
         if query.where is not None and isinstance(table, Seekable):
             table.restrict(ranges_of(query.where, plan.rows))
@@ -139,7 +143,7 @@ class PullQuery:
     def _prefilter(self, key: syntax.Expression | None, top: TopRows | None) -> None:
         """Let a scan drop the rows that fail WHERE, or whose sort `key` is past the top rows, before decoding all."""
         rows, where = self._plan.rows, self._query.where
-        expressions = [one for one in (where, key) if one is not None]
+        expressions = [expression for expression in (where, key) if expression is not None]
         if not isinstance(self._table, Scan) or not expressions or not all(map(is_repeatable, expressions)):
             return
 
@@ -155,8 +159,8 @@ class PullQuery:
                     return block
                 return {name: list(map(block[name].__getitem__, kept)) for name in rows.used_by(expression)}
 
-            for one in conditions:
-                kept = list(compress(kept, rows.mask(one, remaining(one), len(kept))))
+            for condition in conditions:
+                kept = list(compress(kept, rows.mask(condition, remaining(condition), len(kept))))
                 if not kept:
                     return kept
             if key is None or top is None:
@@ -177,8 +181,10 @@ class PullQuery:
 
         The table must not be `Seekable`, because it would keep the ranges of the original values.
         """
-        for one in {id(one): one for one in (self._plan.rows, self._plan.results, self._results)}.values():
-            one.bind(parameters)
+        for evaluator in {
+            id(evaluator): evaluator for evaluator in (self._plan.rows, self._plan.results, self._results)
+        }.values():
+            evaluator.bind(parameters)
 
     def restrict(self, ranges: Mapping[int, Ranges]) -> None:
         """Pass ranges of result columns, by position, on to the table if its rows map directly to result rows."""
@@ -268,10 +274,10 @@ class PullQuery:
         known: dict[int, Sequence[Any]],
     ) -> list[Sequence[Any]]:
         """Evaluate expressions. `known` caches columns by `id()`, since ORDER BY can repeat a selected one."""
-        for one in expressions:
-            if id(one) not in known:
-                known[id(one)] = self._results.compute(one, block, count)
-        return [known[id(one)] for one in expressions]
+        for expression in expressions:
+            if id(expression) not in known:
+                known[id(expression)] = self._results.compute(expression, block, count)
+        return [known[id(expression)] for expression in expressions]
 
     def _inputs(self, expressions: Sequence[syntax.Expression]) -> Iterable[tuple[int, Block]]:
         """Return the blocks from which the result expressions are computed."""
@@ -288,13 +294,13 @@ class PullQuery:
         else:
             is_all = len(expressions) == len(self._expressions) and not self._exploded.cubes
             return chosen_rows(plan, self._table, self._used if is_all else plan.rows.used(expressions))
-        for number, one in enumerate(self._overs):
+        for number, call in enumerate(self._overs):
             try:
-                column = over(one, lambda part: self._results.compute(part, block, count), count)
+                column = over(call, lambda part: self._results.compute(part, block, count), count)
             except SqlError:
                 raise
             except (TypeError, ValueError) as error:
-                raise error_at(plan.text, one.at, one.width, f"{one.name}: {error}") from error
+                raise error_at(plan.text, call.at, call.width, f"{call.name}: {error}") from error
             block[f"over {number}"] = column
         return [(count, block)] if count else []
 

@@ -116,14 +116,18 @@ class _Statement:
 
     def add_new_fields(self) -> bool:
         """Add what the last execution found beyond the samples, and return whether any columns changed."""
-        return any([one.add_to_topic() for one in self._new_fields])  # noqa: C419 (each call is needed)
+        return any([field.add_to_topic() for field in self._new_fields])  # noqa: C419 (each call is needed)
 
     # -- sampled columns -------------------------------------------------------------------------------------
 
     @property
     def _samples(self) -> list[TopicSource]:
         """The topics whose columns were inferred from only some of their records."""
-        return [one for one, _ in self._sources.values() if isinstance(one, TopicSource) and one.is_sample]
+        return [
+            source
+            for source, _ in self._sources.values()
+            if isinstance(source, TopicSource) and source.is_sample
+        ]
 
     def _infer_more(self) -> bool:
         """Read the records that could make the statement valid, and return whether to plan again."""
@@ -144,7 +148,8 @@ class _Statement:
         sources = [query.source, *(join.source for join in query.joins)]
         tables = [self._table(source) for source in sources]
         topics = [
-            None if one.query or not one.name else self._sources[one.name, one.is_topic][0] for one in sources
+            None if source.query or not source.name else self._sources[source.name, source.is_topic][0]
+            for source in sources
         ]
         query = with_cell_text(query, topics, parameters)
         tables = [
@@ -156,7 +161,7 @@ class _Statement:
         ]
         names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
         query = with_precedence(
-            query, names, [topic or one for topic, (one, _) in zip(topics, tables, strict=True)]
+            query, names, [topic or table for topic, (table, _) in zip(topics, tables, strict=True)]
         )
         times: tuple[syntax.Expression, ...] = tuple(
             syntax.Name("rowtime", name if query.joins else None, at=source.at, width=source.width)
@@ -221,12 +226,14 @@ class _Statement:
             return query
         change = self._value
         select = []
-        for number, one in enumerate(query.select, 1):
-            expression = changed(one.expression, change)
+        for number, item in enumerate(query.select, 1):
+            expression = changed(item.expression, change)
             alias = (
-                one.alias if expression == one.expression else one.alias or name_of(one.expression, number)
+                item.alias
+                if expression == item.expression
+                else item.alias or name_of(item.expression, number)
             )
-            select.append(msgspec.structs.replace(one, expression=expression, alias=alias))
+            select.append(msgspec.structs.replace(item, expression=expression, alias=alias))
         fields = {
             name: changed(getattr(query, name), change)
             for name in ("where", "group_by", "having", "order_by")

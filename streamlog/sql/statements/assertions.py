@@ -151,7 +151,7 @@ def _assert_record(context: Context, text: str, statement: syntax.Assert, parame
     if is_deleted is not (statement.kind == "NULL"):
         what = "deletes a row" if is_deleted else "has a value"
         raise _error(text, statement, f"the next record of {statement.name} {what}: {_shown(names, found)}")
-    if any(distinct(one, other) for one, other in zip(found, wanted_values, strict=True)):
+    if any(distinct(actual, other) for actual, other in zip(found, wanted_values, strict=True)):
         raise _error(
             text, statement, f"the next record of {statement.name} is {_shown(names, found)}, not {shown}"
         )

@@ -274,7 +274,9 @@ def _has_event_time(context: Context, topics: Sequence[str]) -> bool:
     """Return whether the topics, or any that feed them, are declared with a timestamp column."""
     upstream = context.planner.made_of(topics)
     declarations = (entry.declared for entry in context.catalogue.entries().values() if entry.create)
-    return any(one.event_time is not None and one.topic in upstream for one in declarations)
+    return any(
+        declaration.event_time is not None and declaration.topic in upstream for declaration in declarations
+    )
 
 
 def _make_topic(
@@ -297,7 +299,7 @@ def _make_topic(
         has_old_events = (
             known.event_time
             or _has_event_time(context, inputs)
-            or any(readable_config(context.cluster, one).get("retention.ms") == "-1" for one in inputs)
+            or any(readable_config(context.cluster, topic).get("retention.ms") == "-1" for topic in inputs)
         )
         retention = {"retention.ms": "-1"} if has_old_events else {}
         options = {**EVENT_TIME, **retention, **known.topic_config}

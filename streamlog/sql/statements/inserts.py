@@ -37,7 +37,7 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
     names = (
         list(types)
         if made.columns is None
-        else [spelled(one, list(types)) or spelled(one, ["rowtime"]) for one in made.columns]
+        else [spelled(column, list(types)) or spelled(column, ["rowtime"]) for column in made.columns]
     )
     if None in names or len(set(names)) < len(names):
         raise error_at(

@@ -102,7 +102,9 @@ def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Cat
     """
     entry = context.catalogue.find(name)
     if entry is None or not entry.query:
-        names = ", ".join(one.name for one in context.catalogue.entries().values() if one.query) or "none"
+        names = (
+            ", ".join(entry.name for entry in context.catalogue.entries().values() if entry.query) or "none"
+        )
         raise error_at(text, node.at, node.width, f"there is no query {name!r}; existing queries: {names}")
     return entry
 

@@ -65,7 +65,7 @@ class Scripts:
         for word in words:
             if word.upper == ";" or word.kind == "end":
                 found = _VARIABLE.finditer(text, start, word.at)
-                values = [(*one.span(), self._variables.get(one[1].upper(), one[0])) for one in found]
+                values = [(*match.span(), self._variables.get(match[1].upper(), match[0])) for match in found]
                 yield _substituted(text, start, word.at, values)
                 start = word.at + 1
 

@@ -110,12 +110,16 @@ def _sources(context: Context, what: str, is_extended: bool) -> Rows:
 def _source_details(context: Context, entry: CatalogueEntry) -> tuple[Any, ...]:
     """Return the values for `_OF_SOURCES`."""
     declared, key, cluster = entry.declared, entry.name.upper(), context.cluster
-    queries = [one for one in context.catalogue.entries().values() if one.query]
+    queries = [entry for entry in context.catalogue.entries().values() if entry.query]
     return (
         declared.keys.format,
         len(cluster.topic(declared.topic)) if declared.topic in cluster.topics else None,
-        [one.name for one in queries if key in {source.name.upper() for source in sources_of(query_of(one))}],
-        [one.name for one in queries if (one.into or one.name).upper() == key],
+        [
+            query.name
+            for query in queries
+            if key in {source.name.upper() for source in sources_of(query_of(query))}
+        ],
+        [query.name for query in queries if (query.into or query.name).upper() == key],
         entry.create,
     )
 

@@ -60,5 +60,5 @@ def show_types(context: Context) -> Rows:
     """Execute SHOW TYPES."""
     entries = context.catalogue.entries().values()
     return Rows(
-        ["name", "type"], [(one.name.removeprefix(_key("")), one.type) for one in entries if one.type]
+        ["name", "type"], [(entry.name.removeprefix(_key("")), entry.type) for entry in entries if entry.type]
     )

@@ -47,7 +47,8 @@ def is_async(function: object) -> bool:
     while isinstance(function, partial):
         function = function.func
     return callable(function) and any(
-        iscoroutinefunction(one) or isasyncgenfunction(one) for one in (function, type(function).__call__)
+        iscoroutinefunction(candidate) or isasyncgenfunction(candidate)
+        for candidate in (function, type(function).__call__)
     )
 
 
@@ -306,7 +307,7 @@ async def _awaited(call: Callable[[], Any]) -> Outcome:
     try:
         result = call()
         while needs_await(cast(type, type(result))):
-            result = [one async for one in result] if type(result) is AsyncGeneratorType else await result
+            result = [item async for item in result] if type(result) is AsyncGeneratorType else await result
     except (CancelledError, GeneratorExit):
         raise
     except BaseException as error:

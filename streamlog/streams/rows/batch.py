@@ -214,7 +214,7 @@ def joined(parts: Sequence[RowBatch]) -> RowBatch:
     has_encoded = all(part.encoded is not None for part in parts)
     headers = None
     if any(part.headers is not None for part in parts):
-        headers = [one for part in parts for one in part.headers or [()] * len(part)]
+        headers = [headers for part in parts for headers in part.headers or [()] * len(part)]
     return RowBatch(
         lambda: _concatenated(part.keys for part in parts),
         _concatenated(part.values or () for part in parts) if has_values else None,

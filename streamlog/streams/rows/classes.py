@@ -75,7 +75,7 @@ def _all_classes() -> list[type]:
     seen = {id(object)}
     for cls in classes:
         subclasses: list[type] = type.__subclasses__(cls)
-        new = [one for one in subclasses if id(one) not in seen]
+        new = [subclass for subclass in subclasses if id(subclass) not in seen]
         seen.update(map(id, new))
         classes += new
     return classes
@@ -88,7 +88,7 @@ def contents_of(value: Any) -> list[Any]:
         return [value.value]
     if isinstance(value, tuple):
         return [dict(zip(cls._fields, value, strict=True))]
-    attributes = {name: one for name, one in getattr(value, "__dict__", {}).items() if name[:2] != "__"}
+    attributes = {name: item for name, item in getattr(value, "__dict__", {}).items() if name[:2] != "__"}
     if isinstance(value, _SCALARS):
         base: Any = next(base for base in _SCALARS if isinstance(value, base))
         return [attributes, base.__getnewargs__(value)[0]]
@@ -128,13 +128,13 @@ def rebuild(cls: Any, attributes: Any, *rest: Any) -> Any:
             }
         )
         return value
-    for name, one in attributes.items():
+    for name, item in attributes.items():
         if name in names and issubclass(cls, msgspec.Struct):
-            msgspec.structs.force_setattr(value, name, one)
+            msgspec.structs.force_setattr(value, name, item)
         elif hasattr(value, "__dict__") and not hasattr(getattr(cls, name, None), "__set__"):
-            vars(value)[name] = one
+            vars(value)[name] = item
         elif name in names:
-            object.__setattr__(value, name, one)
+            object.__setattr__(value, name, item)
     return value
 
 

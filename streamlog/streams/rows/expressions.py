@@ -269,7 +269,7 @@ def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Any
 
     async def call_async(pair: tuple[bytes | None, Any]) -> Any:
         result = call(pair)
-        return [one async for one in result] if hasattr(result, "__aiter__") else await result
+        return [item async for item in result] if hasattr(result, "__aiter__") else await result
 
     function = call_async if is_async(given) else call
     function.__name__ = _name_of(given)

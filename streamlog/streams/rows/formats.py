@@ -332,11 +332,17 @@ def _is_plain(
         nested = kinds - scalars
         if not nested <= containers:
             return False
-        if check_floats and float in kinds and not all(isfinite(one) for one in values if type(one) is float):
+        if (
+            check_floats
+            and float in kinds
+            and not all(isfinite(value) for value in values if type(value) is float)
+        ):
             return False
         children: list[Any] = []
         for kind in nested:
-            some: list[Any] = values if len(kinds) == 1 else [one for one in values if type(one) is kind]
+            some: list[Any] = (
+                values if len(kinds) == 1 else [value for value in values if type(value) is kind]
+            )
             if kind is dict and not keys.issuperset(map(type, chain.from_iterable(some))):
                 return False
             children += chain.from_iterable(map(dict.values, some) if kind is dict else some)

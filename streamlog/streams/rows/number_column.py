@@ -16,8 +16,8 @@ class NumberColumn(ColumnFunction):
 
     def of(self, values: list[Any]) -> list[Any]:
         found = super().of(values)
-        sum([one for one in found if one is not None] if has_none(found) else found)
+        sum([value for value in found if value is not None] if has_none(found) else found)
         return found
 
     def fill(self, results: list[Any], values: Iterator[Any]) -> None:
-        results.extend(None if one is None else 0 + one for one in map(self._function, values))
+        results.extend(None if value is None else 0 + value for value in map(self._function, values))

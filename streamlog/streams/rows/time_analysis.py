@@ -125,7 +125,9 @@ class Timing:
         for topic, rule in self.rules.items():
             plan = self.readers[topic]
             others = [node for node in plan.sources[topic] if getattr(node, "time_rule", None) != rule]
-            if others and any(node.meets or node.kind == "merge" for one in self.plans for node in one.nodes):
+            if others and any(
+                node.meets or node.kind == "merge" for plan in self.plans for node in plan.nodes
+            ):
                 yield (
                     f"reads {topic!r} with more than one event time, but can order it by only one, so joins and "
                     "merges can miss records; write one of the streams to a topic of its own and read that"

@@ -55,7 +55,9 @@ class CopartitionGroup:
         candidates = [self.partitioner] if self.moves and self.partitioner else HASHES
         if any(all(placement.fits(name) for placement in placements) for name in candidates):
             return False
-        return bool(self.moves) or self._has_split_key or any(one.is_certain for one in placements)
+        return (
+            bool(self.moves) or self._has_split_key or any(placement.is_certain for placement in placements)
+        )
 
 
 def copartition_groups(topology: Topology, partitions_of: Mapping[str, int]) -> list[CopartitionGroup]:

@@ -149,7 +149,9 @@ class Copartitioning:
         partitions = {topic: len(self._cluster.topic(topic)) for topic in sorted(topics)}
         topology.plan(name, partitions)
         groups = copartition_groups(topology, partitions)
-        if unsampled := sorted({topic for one in groups for topic in one.placements} - self._samples.keys()):
+        if unsampled := sorted(
+            {topic for group in groups for topic in group.placements} - self._samples.keys()
+        ):
             # All rows of a table matter. Of a stream's processed records, only the latest are representative.
             tables = {spec.source_topic for spec, _ in topology.stores.values()}
             self._next_offsets |= {
@@ -199,9 +201,14 @@ class Copartitioning:
             if fixed := self._fixed_partitioner(move, group):
                 return fixed
         ranked = [
-            (self._is_pinned(source, group), one.is_certain, len(group.stores[source]), one.partitioner)
+            (
+                self._is_pinned(source, group),
+                placement.is_certain,
+                len(group.stores[source]),
+                placement.partitioner,
+            )
             for source, topic in group.sources.items()
-            if (one := group.placements[topic]).partitioner is not None
+            if (placement := group.placements[topic]).partitioner is not None
         ]
         if ranked:
             return max(ranked, key=lambda rank: rank[:3])[3]
@@ -234,9 +241,9 @@ class Copartitioning:
             is_at_risk = bool(group.stateful_moves and backend_of(self._cluster).own_name)
         else:
             # Another input is still empty, and streamlog's own producers would not match the Java client.
-            is_at_risk = any(one.is_certain and one.fits(MURMUR2) for one in placements.values()) and any(
-                not one.keys for one in placements.values()
-            )
+            is_at_risk = any(
+                placement.is_certain and placement.fits(MURMUR2) for placement in placements.values()
+            ) and any(not placement.keys for placement in placements.values())
         if not is_at_risk and not group.has_misplaced_keys:
             return []
         partitioner, sources = group.partitioner or CRC32, []

@@ -383,7 +383,7 @@ class Engine:
         if not self._timing.needs_polling:
             return False
         before, progress = self._positions, self._scheduler.progress(self.tasks)
-        self._positions = {tp: (self._reader.offset(tp), one) for tp, one in progress.items()}
+        self._positions = {tp: (self._reader.offset(tp), position) for tp, position in progress.items()}
         return self._positions != before
 
     def _folds(self) -> list[LoggedStore]:

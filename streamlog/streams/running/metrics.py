@@ -71,7 +71,7 @@ class EngineMetrics:
         """Yield the thread metrics and the task metrics."""
         engine = self._engine
         tags = {"thread-id": engine.program.name}
-        work, commits = [one for one, _ in list(self._times)], [other for _, other in list(self._times)]
+        work, commits = [time for time, _ in list(self._times)], [other for _, other in list(self._times)]
         lateness = list(self._lateness)
         dropped = sum(self.profile.faults())
         restoring = engine.restoring

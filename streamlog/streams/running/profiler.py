@@ -87,9 +87,9 @@ class Profile:
                 totals[index + 1] += len(result.order if is_stateful else result)
             elif isinstance(result, list):
                 count = len(result)
-                for one in result:
-                    if type(one) is WindowPartials:
-                        count += len(one.keys) - 1
+                for item in result:
+                    if type(item) is WindowPartials:
+                        count += len(item.keys) - 1
                 totals[index + 1] += count
             totals[index] += now_ns() - started_ns
             return result
@@ -159,7 +159,8 @@ class Profile:
         """Return the numbers of skipped, late and dropped records in committed batches."""
         with self._recorder.lock:
             return [
-                one - other for one, other in zip(self._committed_faults, self._abandoned_faults, strict=True)
+                fault - other
+                for fault, other in zip(self._committed_faults, self._abandoned_faults, strict=True)
             ]
 
     def report(self) -> Report:
@@ -231,7 +232,7 @@ def _has_event_time(node: Node) -> bool:
         new = set(waiting.pop().parents) - seen
         seen |= new
         waiting += new
-    return any(one.topic is not None and ", timestamp=" in one.detail for one in seen)
+    return any(node.topic is not None and ", timestamp=" in node.detail for node in seen)
 
 
 def _store_sizes(tasks: list[Task]) -> dict[str, dict[int, StoreReport]]:

@@ -138,9 +138,9 @@ class InputReader:
         wanted, timing = list(partitions), self._timing
         found = committed_with_metadata(self._group, wanted) if wanted else {}
         result = dict.fromkeys(wanted, (0, Progress()))
-        for tp, one in found.items():
+        for tp, committed in found.items():
             uses_record_time = tp.topic not in timing.rules and tp.topic not in timing.moves
-            result[tp] = one.offset, decode_progress(one.metadata, uses_record_time)
+            result[tp] = committed.offset, decode_progress(committed.metadata, uses_record_time)
         return result
 
     def gather(self, timeout: float, records_max: int) -> None:

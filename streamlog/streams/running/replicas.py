@@ -104,7 +104,7 @@ class Replicas:
             }
         wanted = {number: end for number, end in ends.items() if number not in local}
         now_ms = self._runtime.clock.wall_ms()
-        self._replicas = {number: one for number, one in self._replicas.items() if number in wanted}
+        self._replicas = {number: replica for number, replica in self._replicas.items() if number in wanted}
         behind = {
             TopicPartition(self.topic, number): end
             for number, end in wanted.items()
@@ -268,4 +268,4 @@ class Replicas:
 
     def _release_disks(self) -> None:
         if self._disks is not None:
-            self._disks.keep(getattr(one.store, "disk", None) for one in self._replicas.values())
+            self._disks.keep(getattr(replica.store, "disk", None) for replica in self._replicas.values())

@@ -86,7 +86,9 @@ class Scheduler:
             if plan in timing.merged:
                 taken |= self._take_merged(plan, unread, bounds, limit, wall_ms)
             else:
-                taken |= take_all({tp: one for tp, one in buffers.items() if tp.topic in plan.sources}, limit)
+                taken |= take_all(
+                    {tp: buffer for tp, buffer in buffers.items() if tp.topic in plan.sources}, limit
+                )
         for tp in taken:
             buffers[tp].active_ms = wall_ms
         for task in tasks.values():

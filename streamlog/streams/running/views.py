@@ -108,7 +108,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             return sum(1 for _ in self._pairs())
         # A store's length includes the values of distinct counts, which are not keys.
         return self._read(
-            lambda stores: sum(one.key_count if type(one) is Store else len(one) for one in stores)
+            lambda stores: sum(store.key_count if type(store) is Store else len(store) for store in stores)
         )
 
     def __iter__(self) -> Iterator[Any]:
@@ -176,7 +176,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                     if windows is None:
                         yield key, self._results([state])[0]
                     else:
-                        yield from ((key, self._window(*one)) for one in self._states(store, key, windows))
+                        yield from (
+                            (key, self._window(*state)) for state in self._states(store, key, windows)
+                        )
                 continue
             for start_ms, entries in sorted(store.windows.items()):
                 for key, state in list(entries.committed.items()):
@@ -220,7 +222,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 if (low is None or span[0] >= low) and (high is None or span[0] < high)
             ]
         )
-        return sorted(found, key=lambda one: one.start_ms)
+        return sorted(found, key=lambda window: window.start_ms)
 
     @property
     def kept_since_ms(self) -> int:
@@ -270,7 +272,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
     def _keys(self, store: Store) -> list[bytes]:
         if self._spec.windows is None or isinstance(self._spec.windows, KeyWindows):
             return list(store.entries.committed)
-        return list(dict.fromkeys(key for one in list(store.windows.values()) for key in list(one.committed)))
+        return list(
+            dict.fromkeys(key for window in list(store.windows.values()) for key in list(window.committed))
+        )
 
     def _states(self, store: Store, key: bytes, windows: Windows) -> Iterable[tuple[tuple[int, int], Any]]:
         """Return the start and end time and the state of each window of a key."""

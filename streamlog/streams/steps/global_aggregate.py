@@ -79,7 +79,7 @@ class GlobalAggregate:
         aggregates, singles = self._spec.aggregates, list(given)
         if self._spec.windows is not None:
             singles = in_time(self._task, self._spec, singles, self._store, self._open_ms)
-        if self._emits_each or not (aggregates.commutes or all(one.removed is None for one in singles)):
+        if self._emits_each or not (aggregates.commutes or all(single.removed is None for single in singles)):
             return self._take_singles(singles)
         by_window: dict[int | None, list[RowPartial]] = {}
         if self._spec.windows is None:

@@ -102,7 +102,9 @@ class GroupRowsStep(UpdatingStep):
             groups, map(GroupRow, ids, values, deadlines), rows.timestamps, strict=True
         ):
             if ends and member.row is None:
-                is_late = all(member.id not in one.get(group, ()) for one in (changes, self.groups[side]))
+                is_late = all(
+                    member.id not in groups.get(group, ()) for groups in (changes, self.groups[side])
+                )
             else:
                 is_late = timestamp < oldest_ms or (ends and member.deadline_ms < now_ms)
             if is_late:
@@ -166,7 +168,10 @@ class GroupRowsStep(UpdatingStep):
                 del groups[group]
         if not keys:
             return
-        encoded, header = self._inputs[side].rows.format.encode([one.row for one in members]), _HEADER.pack
+        encoded, header = (
+            self._inputs[side].rows.format.encode([member.row for member in members]),
+            _HEADER.pack,
+        )
         values = [
             None if data is None else header(member.deadline_ms, member.matches) + data
             for member, data in zip(members, encoded, strict=True)
@@ -175,7 +180,9 @@ class GroupRowsStep(UpdatingStep):
         if self._inputs[side].lifetime.is_limited:
             items = keys if len(self._inputs) > 1 else [_unpack(key)[1] for key in keys]
             pairs = zip(items, members, strict=True)
-            self.deadlines.extend((item, one.deadline_ms) for item, one in pairs if one.row is not None)
+            self.deadlines.extend(
+                (item, group_row.deadline_ms) for item, group_row in pairs if group_row.row is not None
+            )
 
     def expire(self, items: list[bytes]) -> None:
         keys: list[bytes] = []
@@ -211,7 +218,7 @@ class SortedChanges(NamedTuple):
         for key in self.removed:
             index = bisect_left(keys, key)
             if index == len(keys) or keys[index][-1] != key[-1]:  # the sort expression is not deterministic
-                index = [one[-1] for one in keys].index(key[-1])
+                index = [key[-1] for key in keys].index(key[-1])
             del keys[index]
         for key in self.added:
             insort(keys, key)

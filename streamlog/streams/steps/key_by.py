@@ -89,7 +89,7 @@ def regrouped(
                 is_original = format.is_named and rows.encoded is not None
                 data = (is_original and rows.encoded) or exact.encode([row for _, row in rows.shown])
                 pairs = zip(rows.shown, data, strict=True)
-                values: Bytes = [_pack((key, one, is_original)) for (key, _), one in pairs]
+                values: Bytes = [_pack((key, value, is_original)) for (key, _), value in pairs]
             else:
                 values = exact.encode(rows.shown)
             task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps, headers=rows.headers))

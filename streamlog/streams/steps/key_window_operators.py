@@ -47,12 +47,13 @@ class AggregateByKey:
 
     def __call__(self, singles: Sequence[RowPartial]) -> RowBatch | None:
         store = self._store
-        timestamps = [one.timestamp for one in singles]
+        timestamps = [single.timestamp for single in singles]
         times = running_max(timestamps, store.next_now_ms)
         if times[-1] > (limit_ms := max(store.limit_ms, store.next_now_ms)):
             times = [time if time < limit_ms else limit_ms for time in times]
         late = [
-            one.read or (one.key, None, one.timestamp) for one in self._add_all(singles, timestamps, times)
+            single.read or (single.key, None, single.timestamp)
+            for single in self._add_all(singles, timestamps, times)
         ]
         store.observe(max(timestamps))
         self._finish()
@@ -60,7 +61,9 @@ class AggregateByKey:
         if late:
             report_late(self._task, self._spec, late)
         updates, self._updates = self._updates, []
-        updates = [one for one in (updates if self._emits_each else _net(updates)) if _is_change(one)]
+        updates = [
+            update for update in (updates if self._emits_each else _net(updates)) if _is_change(update)
+        ]
         if not updates:
             return None
         keys, spans, states, olds, timestamps, order = (list(column) for column in zip(*updates, strict=True))
@@ -100,17 +103,17 @@ class AggregateSessions(AggregateByKey):
     ) -> list[RowPartial]:
         if self._emits_each or len(singles) == 1:
             pairs = zip(singles, times, strict=True)
-            return [one for one, now_ms in pairs if not self._add(one, one.timestamp, now_ms)]
+            return [single for single, now_ms in pairs if not self._add(single, single.timestamp, now_ms)]
         aggregates, late = self._aggregates, []
-        groups, runs = self._divide([one.key for one in singles], timestamps, times)
-        added = aggregates.as_columns([one.added for one in singles])
+        groups, runs = self._divide([single.key for single in singles], timestamps, times)
+        added = aggregates.as_columns([single.added for single in singles])
         partials = aggregates.as_rows(aggregates.combined(groups, len(runs), added))
         for (_, start_ms, end_ms, first, last), partial in zip(runs, partials, strict=True):
-            one = singles[first]
+            single = singles[first]
             if not self._add(
-                RowPartial(one.key, start_ms, singles[last].order, (), partial), end_ms, times[first]
+                RowPartial(single.key, start_ms, singles[last].order, (), partial), end_ms, times[first]
             ):
-                late.append(one)
+                late.append(single)
         return late
 
     def _divide(
@@ -207,7 +210,9 @@ class AggregateSliding(AggregateByKey):
     def _add_all(
         self, singles: Sequence[RowPartial], timestamps: list[int], times: list[int]
     ) -> list[RowPartial]:
-        return [one for one, now_ms in zip(singles, times, strict=True) if not self._add(one, now_ms)]
+        return [
+            single for single, now_ms in zip(singles, times, strict=True) if not self._add(single, now_ms)
+        ]
 
     def _add(self, single: RowPartial, now_ms: int) -> bool:
         """Add a record at the given stream time. Return False if it is too late for all of its windows."""

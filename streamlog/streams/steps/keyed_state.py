@@ -100,7 +100,7 @@ class KeyedStep:
             return rows, deadlines
         is_kept = [deadline >= time for deadline, time in zip(deadlines, times, strict=True)]
         self.report_late(is_kept.count(False))
-        return rows.where(is_kept), [time for time, one in zip(deadlines, is_kept, strict=True) if one]
+        return rows.where(is_kept), [time for time, keeps in zip(deadlines, is_kept, strict=True) if keeps]
 
     def report_late(self, count: int) -> None:
         if count:
@@ -160,11 +160,11 @@ def add_step(
     delay_ms: int = 0,
 ) -> Node:
     """Add the node of a `KeyedStep`. `key_format` is given if the store has the keys of the step's table."""
-    program, has_time = inputs[0].program, delay_ms > 0 or any(one.is_limited for one in lifetimes)
+    program, has_time = inputs[0].program, delay_ms > 0 or any(lifetime.is_limited for lifetime in lifetimes)
     raw = program.format("bytes", "value")
     node: Node = Node(
         kind,
-        [one.node for one in inputs],
+        [keyed.node for keyed in inputs],
         lambda task: open(task, node),
         detail=detail,
         asks=[VALUES],

@@ -74,7 +74,10 @@ class WindowRows:
             added = aggregates.gathered(self._groups, len(keys), self._columns)
             if all(map(has_none, added)):  # rows without any value do not create a group
                 chosen = [partial is not None for partial in aggregates.as_rows(added)]
-                keys, added = list(compress(keys, chosen)), [list(compress(one, chosen)) for one in added]
+                keys, added = (
+                    list(compress(keys, chosen)),
+                    [list(compress(column, chosen)) for column in added],
+                )
         if are_encoded:
             return WindowPartials(
                 start_ms, keys, added, self._newest_ms, by_key=counts if aggregates.is_single else None
@@ -109,7 +112,7 @@ class LocalAggregate:
             self._is_by_row = True
         # Aggregates of the same expression share its column.
         columns = aggregates.columns
-        kinds = [(type(one), id(one.given if one.is_pure else one)) for one in columns]
+        kinds = [(type(column), id(column.given if column.is_pure else column)) for column in columns]
         self._arguments = list(dict(zip(kinds, columns, strict=True)).values())
         self._positions = number_keys({}, kinds)
         self._windows: dict[int | None, WindowRows] = {}
@@ -137,7 +140,7 @@ class LocalAggregate:
             self._gather(self._windows, None, rows.newest_ms, [keys, *columns])
         if self._unchecked_rows >= BUFFERED_ROWS_MAX:
             self._unchecked_rows = 0
-            if sum(one.excess_rows for one in (*self._windows.values(), *self._panes.values())) > 0:
+            if sum(rows.excess_rows for rows in (*self._windows.values(), *self._panes.values())) > 0:
                 self._reduce()
 
     def take(self) -> Sequence[WindowPartials | RowPartial]:
@@ -211,7 +214,7 @@ class LocalAggregate:
         if keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]
             self._drop(there.count(False))
-            keys, results = list(compress(keys, there)), [list(compress(one, there)) for one in results]
+            keys, results = list(compress(keys, there)), [list(compress(result, there)) for result in results]
             rows = rows.where(there)
         return keys, [*map(results.__getitem__, self._positions), *results[len(self._arguments) :]], rows
 
@@ -257,7 +260,9 @@ def _assign_windows(
     oldest_ms = limit_ms - windows.size_ms - windows.grace_ms
     shares += [share for share in more if share[0] > oldest_ms]
     if more[0][0] <= oldest_ms:
-        late += [index for index, one in enumerate(rest, count) if windows.starts(one)[-1] <= oldest_ms]
+        late += [
+            index for index, timestamp in enumerate(rest, count) if windows.starts(timestamp)[-1] <= oldest_ms
+        ]
     return shares, late
 
 
@@ -338,7 +343,7 @@ class LocalTableAggregate(LocalAggregate):
         report_late(self._task, self._spec, [(None, None, start) for start in starts if start <= expired_ms])
         return (
             list(compress(starts, chosen)),
-            [list(compress(one, chosen)) for one in columns],
+            [list(compress(column, chosen)) for column in columns],
             rows.where(chosen),
         )
 

@@ -87,7 +87,8 @@ class StreamOver(KeyedStep):
             by_group.setdefault(group, []).append(index)
         groups = list(by_group)
         states = [
-            (0, None, []) if one is None else _unpack(one) for one in self.store.entries.values_of(groups)
+            (0, None, []) if stored is None else _unpack(stored)
+            for stored in self.store.entries.values_of(groups)
         ]
         earlier = iter(self._format.decode([data for _, _, own in states for data in own]))
         parts = [

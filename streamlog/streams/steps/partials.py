@@ -74,7 +74,7 @@ def merged(aggregates: Aggregates, start_ms: int | None, parts: Sequence[WindowP
         present = [side for side in sides if side is not None]
         if not present:
             return None
-        own = list(chain.from_iterable([one for one, side in zip(groups, sides, strict=True) if side]))
+        own = list(chain.from_iterable([group for group, side in zip(groups, sides, strict=True) if side]))
         columns = [list(chain.from_iterable(pieces)) for pieces in zip(*present, strict=True)]
         return aggregates.combined(own, len(numbers), columns)
 
@@ -86,13 +86,13 @@ def merged(aggregates: Aggregates, start_ms: int | None, parts: Sequence[WindowP
 
 def part_of(aggregates: Aggregates, start_ms: int | None, singles: Sequence[RowPartial]) -> WindowPartials:
     """Combine the Singles of one window, in order."""
-    removed = [one.removed for one in singles]
+    removed = [single.removed for single in singles]
     part = WindowPartials(
         start_ms,
-        [one.key for one in singles],
-        aggregates.as_columns([one.added for one in singles]),
-        max([one.timestamp for one in singles]),
-        aggregates.as_columns(removed) if any(one is not None for one in removed) else None,
+        [single.key for single in singles],
+        aggregates.as_columns([single.added for single in singles]),
+        max([single.timestamp for single in singles]),
+        aggregates.as_columns(removed) if any(partial is not None for partial in removed) else None,
     )
     return part if len(singles) == 1 else merged(aggregates, start_ms, [part])
 
@@ -113,8 +113,11 @@ def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
         )
 
     def of_singles(singles: Sequence[RowPartial]) -> Bytes:
-        added, removed = packed([one.added for one in singles]), packed([one.removed for one in singles])
-        starts, reads = [one.starts for one in singles], [one.read for one in singles]
+        added, removed = (
+            packed([single.added for single in singles]),
+            packed([single.removed for single in singles]),
+        )
+        starts, reads = [single.starts for single in singles], [single.read for single in singles]
         return list(map(_encode, zip(starts, added, removed, reads, strict=True)))
 
     def of_part(part: WindowPartials) -> tuple[list[Any], Bytes]:
@@ -139,8 +142,10 @@ def send_partials(aggregates: Aggregates, task: Task, topic: str) -> Operate:
 
     def send(given: Sequence[Any]) -> None:
         if isinstance(given[0], RowPartial):
-            times = [one.timestamp for one in given]
-            task.sends.append(OutputRecords(topic, [one.key for one in given], of_singles(given), times))
+            times = [single.timestamp for single in given]
+            task.sends.append(
+                OutputRecords(topic, [single.key for single in given], of_singles(given), times)
+            )
             return
         keys: list[Any] = []
         values: Bytes = []

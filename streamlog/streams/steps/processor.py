@@ -47,7 +47,7 @@ def _outputs(result: Any, key: bytes | None, timestamp: int, position: int, head
     if result is None:
         return []
     if isinstance(result, (list, GeneratorType)):
-        return [row for one in result for row in _outputs(one, key, timestamp, position, headers)]
+        return [row for output in result for row in _outputs(output, key, timestamp, position, headers)]
     if isinstance(result, Record):
         key = None if result.key is None else written_key(result.key)
         # A copy of a consumed record that has no headers has had them removed.

@@ -77,7 +77,7 @@ def schema_sink(
             topics, rows = computed(task, chosen, rows, node)
             for name in dict.fromkeys(topics):
                 if name is not None:
-                    write(task, str(name), rows.where([one == name for one in topics]))
+                    write(task, str(name), rows.where([topic == name for topic in topics]))
 
         return (lambda rows: write(task, topic, rows)) if chosen is None else write_each
 

@@ -105,9 +105,9 @@ class session(KeyWindows):
     ) -> list[Any] | None:
         near: list[Any] = []
         others: list[Any] = []
-        for one in kept:
-            is_near = one[0] - self.size_ms <= timestamp <= one[1] + self.size_ms
-            (near if is_near and self.closes_ms(one[1]) > now_ms else others).append(one)
+        for entry in kept:
+            is_near = entry[0] - self.size_ms <= timestamp <= entry[1] + self.size_ms
+            (near if is_near and self.closes_ms(entry[1]) > now_ms else others).append(entry)
         if not near and self.closes_ms(timestamp) <= now_ms:
             return None
         return sorted(
@@ -118,8 +118,8 @@ class session(KeyWindows):
     def joined(kept: list[Any], start: int, end: int, partial: Any, aggregates: Aggregates) -> list[Any]:
         """Return the entry that results from merging sessions and adding records from `start` to `end`."""
         state = None
-        for one in kept:
-            start, end, state = min(start, one[0]), max(end, one[1]), _merged(aggregates, state, one[2])
+        for entry in kept:
+            start, end, state = min(start, entry[0]), max(end, entry[1]), _merged(aggregates, state, entry[2])
         return [start, end, _with(aggregates, state, partial)]
 
     def starting(
@@ -173,7 +173,7 @@ class sliding(KeyWindows):
     def starting(
         self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
     ) -> dict[Span, tuple[Any, int]]:
-        size_ms, times = self.size_ms, [one[0] for one in kept]
+        size_ms, times = self.size_ms, [entry[0] for entry in kept]
         spans, ranges = [], []
         for start in sorted({max(0, time - size_ms) for time in times} | {time + 1 for time in times}):
             if first_ms <= start <= last_ms:
@@ -181,7 +181,7 @@ class sliding(KeyWindows):
                 if low < high:
                     spans.append((start, start + size_ms))
                     ranges.append((low, high))
-        merge, states = bind(_merged, aggregates), [one[1] for one in kept]
+        merge, states = bind(_merged, aggregates), [entry[1] for entry in kept]
         if aggregates.is_associative:
             merged = _merge_ranges(states, ranges, merge)
         else:

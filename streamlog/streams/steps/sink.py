@@ -44,7 +44,7 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
             for name in dict.fromkeys(topics):
                 if name is None:
                     continue
-                some = rows.where([one == name for one in topics])
+                some = rows.where([topic == name for topic in topics])
                 values, some = stored(task, some)
                 task.sends.append(
                     OutputRecords(str(name), some.keys, values, some.timestamps, headers=some.headers)

@@ -220,10 +220,10 @@ class State(SuggestsNames):
             self._shared.add(key)
         self._touched, self._originals, self._lent = {}, {}, set()
 
-    def _is_unchanged(self, one: Any, other: Any) -> bool:
+    def _is_unchanged(self, first: Any, other: Any) -> bool:
         """Return whether two values would be stored alike. Equality ignores the order of a dict, for example."""
         encode = self._store.format.encode_one
-        return _is_equal(one, other) and encode(one) == encode(other)
+        return _is_equal(first, other) and encode(first) == encode(other)
 
     def _is_worth_sharing(self, key: bytes) -> bool:
         entry = self._touched[key]
@@ -259,7 +259,8 @@ class State(SuggestsNames):
         if changed:
             # An output may refer to a value, and a later step may change that output.
             values = [
-                one if one is None or type(one[0]) in IMMUTABLE else copied(one) for one in changed.values()
+                entry if entry is None or type(entry[0]) in IMMUTABLE else copied(entry)
+                for entry in changed.values()
             ]
             encoded = self._store.put(None, list(changed), values, self.now_ms).values
             self._huge.difference_update(changed)
@@ -295,9 +296,9 @@ def apply_calls(
     return results
 
 
-def _is_equal(one: Any, other: Any) -> bool:
+def _is_equal(first: Any, other: Any) -> bool:
     try:
-        return (one == other) is True
+        return (first == other) is True
     except (TypeError, ValueError, ArithmeticError):  # NumPy arrays, or a signaling NaN
         return False
 

@@ -36,7 +36,7 @@ def window_values(table: Table[Any, Any]) -> Stream[Any, WindowValue]:
                 _split(key or b"", value, windows) for key, value in zip(rows.keys, rows.shown, strict=True)
             ]
             return RowBatch(
-                [key for key, _ in pairs], [one for _, one in pairs], None, rows.timestamps, rows.order
+                [key for key, _ in pairs], [value for _, value in pairs], None, rows.timestamps, rows.order
             )
 
         return operate

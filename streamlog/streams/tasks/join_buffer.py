@@ -265,7 +265,9 @@ class JoinBuffer(StreamTime):
         disk = self.disk
         if disk is None:
             return list(map(value_of, records))
-        return [disk.get(b"%016x" % one.number) if one.value is None else one.value for one in records]
+        return [
+            disk.get(b"%016x" % record.number) if record.value is None else record.value for record in records
+        ]
 
     def _write(self, block: BufferedBlock) -> None:
         self._add(block)
@@ -273,15 +275,17 @@ class JoinBuffer(StreamTime):
 
     def _encoded(self, block: BufferedBlock) -> ChangelogRecords:
         found = map(self._unmatched.get, block.records) if self._unmatched else ()
-        unmatched = tuple((index, one.headers) for index, one in enumerate(found) if one is not None)
+        unmatched = tuple(
+            (index, unmatched.headers) for index, unmatched in enumerate(found) if unmatched is not None
+        )
         records: Sequence[BufferedRecord] = block.records
         if records and self._stays_decoded[block.side]:
             records = list(map(copy, records))
             _convert(records, self._formats[block.side].encode)
         elif self.disk is not None:
             records = [
-                BufferedRecord(*_position(one), data)
-                for one, data in zip(records, self._stored(records), strict=True)
+                BufferedRecord(*_position(record), data)
+                for record, data in zip(records, self._stored(records), strict=True)
             ]
         value = _pack(msgspec.structs.replace(block, records=records, unmatched=unmatched))
         newest_ms = max(map(timestamp_of, block.records), default=max(0, self.next_now_ms))

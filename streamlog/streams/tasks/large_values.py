@@ -66,7 +66,7 @@ class LargeValues:
         old = self.live.pop(key, [])
         records = {key: value}
         if value is not None and len(value) > size:
-            taken = {_HEADER.unpack_from(one, len(PREFIX))[0] for one in old}
+            taken = {_HEADER.unpack_from(fragment_key, len(PREFIX))[0] for fragment_key in old}
             version = next(number for number in range(len(taken) + 1) if number not in taken)
             starts = range(0, len(value), size)
             records = {
@@ -94,7 +94,7 @@ class LargeValues:
     def _add_fragment(self, fragment_key: bytes, data: bytes | None) -> bytes | None:
         """Account for a fragment or its tombstone. Return the whole value if this completes it."""
         key = fragment_key[_KEY_START:]
-        live = [one for one in self.live.pop(key, []) if one != fragment_key]
+        live = [live_key for live_key in self.live.pop(key, []) if live_key != fragment_key]
         if data is None:
             if live:
                 self.live[key] = live

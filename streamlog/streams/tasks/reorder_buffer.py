@@ -160,7 +160,7 @@ def _select(columns: Columns, chosen: list[int] | slice) -> Columns:
 
 def _concatenate(first: Columns, second: Columns) -> Columns:
     fields: list[Any] = [
-        None if one is None else [*one, *other]
-        for one, other in zip(_fields(first), _fields(second), strict=True)
+        None if column is None else [*column, *other]
+        for column, other in zip(_fields(first), _fields(second), strict=True)
     ]
     return Columns(first.topic, first.partition, *fields)

@@ -106,5 +106,7 @@ def unused(program: Program) -> list[str]:
 def _difference(previous: str, current: str) -> str:
     """Describe the first step in which two signatures differ."""
     steps = zip(previous.split(THEN), current.split(THEN), strict=False)
-    old, new = next(((one, other) for one, other in steps if one != other), (previous, current))
+    old, new = next(
+        ((old_step, other) for old_step, other in steps if old_step != other), (previous, current)
+    )
     return f"it had {old} where this one has {new}"

@@ -65,7 +65,9 @@ def written(
     """Convert a store's changes to records to send, in order."""
     if len(changes) > 1:
         runs = groupby(changes, lambda change: len(change.keys) < SMALL_RECORDS)
-        changes = [one for is_small, run in runs for one in ([joined_changes(run)] if is_small else run)]
+        changes = [
+            records for is_small, run in runs for records in ([joined_changes(run)] if is_small else run)
+        ]
     return [
         OutputRecords(topic, keys, values, timestamps, partition)
         for keys, values, timestamps, _ in changes
@@ -307,10 +309,10 @@ class Task:
                     self._at = number
                     results[number] = operate(*inputs)
             else:
-                one = results[parents[0] if parents else number]
-                if ticks or one:
+                rows = results[parents[0] if parents else number]
+                if ticks or rows:
                     self._at = number
-                    results[number] = operate(one)
+                    results[number] = operate(rows)
 
     def _run_in_chunks(self, results: list[Any]) -> None:
         if not self._gains_by_chunks:

@@ -47,12 +47,14 @@ class TrackedTime:
             # Inputs that are merged by time cannot overtake one another within a batch. Other records can.
             time.limit_ms = time.end_limit_ms if lineage.moves or lineage.delay_ms else limit_ms
             time.end_limit_ms = limit_ms
-            self.ceiling_ms = limit_ms if any(one.time_ms > watermark_ms for one in inputs) else UNLIMITED
+            self.ceiling_ms = (
+                limit_ms if any(channel.time_ms > watermark_ms for channel in inputs) else UNLIMITED
+            )
 
     def close_if_idle(self, inputs: list[WatermarkInput], wall_ms: int) -> None:
         """Close all windows if the inputs have been idle for long enough."""
         for idle_ms, last_close_ms in self.closers:
-            if all(not one.is_lagging and one.is_idle(wall_ms, idle_ms) for one in inputs):
+            if all(not channel.is_lagging and channel.is_idle(wall_ms, idle_ms) for channel in inputs):
                 self.time.next_now_ms = max(self.time.next_now_ms, last_close_ms())
 
 
@@ -93,8 +95,10 @@ class TaskTime:
             tracked.active_ms, tracked.ceiling_ms = found.active_ms, found.ceiling_ms
             tracked.watermark.recall(
                 [
-                    WatermarkInput(one.watermark_ms if topic in lineage.moves else one.time_ms, one.active_ms)
-                    for topic, one in inputs.items()
+                    WatermarkInput(
+                        channel.watermark_ms if topic in lineage.moves else channel.time_ms, channel.active_ms
+                    )
+                    for topic, channel in inputs.items()
                     if topic in lineage.topics
                 ]
             )
@@ -139,12 +143,12 @@ class TaskTime:
     def saved(self) -> dict[str, SavedTime]:
         """Return the stream times as the current batch leaves them."""
         saved = {}
-        for key, one in self._tracked.items():
-            time = one.time
+        for key, tracked in self._tracked.items():
+            time = tracked.time
             if type(time) is StreamTime:  # a store restores the rest from its changelog
-                is_waiting = self._awaits_windows(one, is_committed=False)
+                is_waiting = self._awaits_windows(tracked, is_committed=False)
                 saved[key] = SavedTime(
-                    time.next_now_ms, time.newest_ms, one.active_ms, one.ceiling_ms, is_waiting
+                    time.next_now_ms, time.newest_ms, tracked.active_ms, tracked.ceiling_ms, is_waiting
                 )
             else:
                 saved[key] = SavedTime(time.next_now_ms)

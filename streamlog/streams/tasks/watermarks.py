@@ -58,14 +58,14 @@ class Watermark:
     def recall(self, inputs: Sequence[WatermarkInput]) -> None:
         """Rebuild the history from the inputs' committed progress, after a restart."""
         self._history.clear()
-        for one in sorted(inputs, key=lambda one: one.active_ms):
-            if one.time_ms > self._highest_ms:
-                self._history.append((one.active_ms, one.time_ms))
+        for channel in sorted(inputs, key=lambda channel: channel.active_ms):
+            if channel.time_ms > self._highest_ms:
+                self._history.append((channel.active_ms, channel.time_ms))
 
     def advance(self, inputs: Sequence[WatermarkInput], wall_ms: int, idle_ms: int) -> int:
         """Return the watermark for the inputs' current state."""
         history = self._history
-        highest_ms = max(one.time_ms for one in inputs)
+        highest_ms = max(channel.time_ms for channel in inputs)
         if highest_ms > self._highest_ms:
             if len(history) > 1 and wall_ms - history[-2][0] < idle_ms // HISTORY_STEPS:
                 history.pop()
@@ -73,10 +73,10 @@ class Watermark:
         while history and (not idle_ms or wall_ms - history[0][0] >= idle_ms):
             self._aged_ms = history.popleft()[1]
         lowest_ms = min(
-            max(one.time_ms, min(self._aged_ms, one.ceiling_ms))
-            if one.is_idle(wall_ms, idle_ms)
-            else one.time_ms
-            for one in inputs
+            max(channel.time_ms, min(self._aged_ms, channel.ceiling_ms))
+            if channel.is_idle(wall_ms, idle_ms)
+            else channel.time_ms
+            for channel in inputs
         )
         self._value_ms = max(self._value_ms, lowest_ms)
         return self._value_ms
@@ -135,12 +135,12 @@ class Upstream:
             ceiling_ms = progress.bound_ms if is_lagging else UNLIMITED
             return WatermarkInput(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
         channels = self.channels(topic)
-        is_current = not is_lagging and all(one.time_ms <= progress.watermark_ms for one in channels)
+        is_current = not is_lagging and all(channel.time_ms <= progress.watermark_ms for channel in channels)
         return WatermarkInput(
             progress.watermark_ms,
-            max(one.active_ms for one in channels),
-            min(one.ceiling_ms for one in channels) if is_current else -1,
-            is_lagging or any(one.is_lagging for one in channels),
+            max(channel.active_ms for channel in channels),
+            min(channel.ceiling_ms for channel in channels) if is_current else -1,
+            is_lagging or any(channel.is_lagging for channel in channels),
         )
 
     def _writers(self, topic: str) -> list[list[tuple[str, PartitionState]]]:
@@ -165,12 +165,12 @@ class Upstream:
             key=lambda saved: saved.now_ms,
         )
         inputs = [self.input(name, state) for name, state in partitions]
-        ceiling_ms = min(one.ceiling_ms for one in inputs)
+        ceiling_ms = min(channel.ceiling_ms for channel in inputs)
         if ceiling_ms < UNLIMITED:
             ceiling_ms = -1 if lineage.is_retimed or lineage.is_foreign else ceiling_ms - lineage.delay_ms
         return WatermarkInput(
             saved.now_ms,
             saved.active_ms,
             min(ceiling_ms, saved.ceiling_ms),
-            saved.has_open_windows or any(one.is_lagging for one in inputs),
+            saved.has_open_windows or any(channel.is_lagging for channel in inputs),
         )

@@ -131,14 +131,14 @@ def hunt(
 
 
 def _runs(seeds: list[int], jobs: int, without: frozenset[str]) -> Iterator[Run]:
-    one = partial(run_one, without=without)
+    run_seed = partial(run_one, without=without)
     if jobs <= 1:
-        yield from map(one, seeds)
+        yield from map(run_seed, seeds)
         return
     spawning = multiprocessing.get_context("spawn")  # not fork, because a simulation uses threads
     workers_started = spawning.Value("i", 0)
     with ProcessPoolExecutor(jobs, spawning, initializer=_pin_to_cpu, initargs=(workers_started,)) as pool:
-        yield from pool.map(one, seeds, chunksize=SEEDS_PER_CHUNK)
+        yield from pool.map(run_seed, seeds, chunksize=SEEDS_PER_CHUNK)
 
 
 def _pin_to_cpu(workers_started: Any) -> None:

@@ -53,7 +53,7 @@ class Histogram(Job):
         """The offset of the first record at or after each time, by partition."""
 
     def work(self) -> None:
-        ranges = {number: one for number, one in self.ranges.items() if one[0] < one[1]}
+        ranges = {number: bounds for number, bounds in self.ranges.items() if bounds[0] < bounds[1]}
         with Scanner(self._cluster, self._topic, Filter(), self.cancellation) as scanner:
             first, last = (self._edge(scanner, ranges, is_forward) for is_forward in (True, False))
             if first is None or last is None or min(first, last) < 0:
@@ -75,7 +75,7 @@ class Histogram(Job):
             sum(min(max(offsets.get(number, end), start), end) for number, (start, end) in ranges.items())
             for offsets in boundaries.values()
         ]
-        starts, ends = (sum(one) for one in zip(*ranges.values(), strict=True))
+        starts, ends = (sum(bounds) for bounds in zip(*ranges.values(), strict=True))
         counts = [later - earlier for earlier, later in pairwise([starts, *totals, ends])]
         self.boundaries, self.bars = boundaries, Bars(start_ms, step_ms, counts)
 

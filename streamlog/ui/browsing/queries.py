@@ -69,7 +69,7 @@ class Query(Job):
 
     @property
     def warnings(self) -> list[str]:
-        return self._warnings if self._result is None else [str(one) for one in self._result.warnings]
+        return self._warnings if self._result is None else [str(warning) for warning in self._result.warnings]
 
     def work(self) -> None:
         try:
@@ -86,7 +86,10 @@ class Query(Job):
         self.columns, self.message = rows.columns, rows.message
         if rows.is_finite:
             self._rows = dict(enumerate(map(tuple, rows[:ROWS_MAX])))
-            self._warnings, self.is_truncated = [str(one) for one in rows.warnings], len(rows) > ROWS_MAX
+            self._warnings, self.is_truncated = (
+                [str(warning) for warning in rows.warnings],
+                len(rows) > ROWS_MAX,
+            )
         else:
             self._follow(rows)
 

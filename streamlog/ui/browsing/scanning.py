@@ -78,7 +78,7 @@ class Scanner:
         self._times: dict[tuple[int, int], float] = {}
         self.warnings: dict[str, None] = {}
         escaped = (msgspec.json.encode(filter.text)[1:-1], filter.text.encode("unicode_escape"))
-        self._needles = {one.lower() for one in (filter.text.encode(), *escaped)}
+        self._needles = {spelling.lower() for spelling in (filter.text.encode(), *escaped)}
         self._may_be_escaped = not _NEVER_ESCAPED.fullmatch(filter.text)
 
     def __enter__(self) -> Scanner:
@@ -137,7 +137,7 @@ class Scanner:
 
     def scan(self, ranges: Ranges) -> Matches:
         """Return the matches in the ranges."""
-        ranges = {number: one for number, one in ranges.items() if one[0] < one[1]}
+        ranges = {number: bounds for number, bounds in ranges.items() if bounds[0] < bounds[1]}
         matches: Matches = {number: [] for number in ranges}
         if self._filter.where:
             for numbers, start, end in _aligned(ranges):
@@ -158,7 +158,9 @@ class Scanner:
                 (part.offsets[row], times[row]) for row in self._matching(part) if since <= times[row] < until
             ]
             matches[part.partition] += (
-                [one for one in found if one[0] in selected[part.partition]] if self._filter.where else found
+                [match for match in found if match[0] in selected[part.partition]]
+                if self._filter.where
+                else found
             )
         return matches
 
@@ -178,7 +180,9 @@ class Scanner:
 
     def columns(self, positions: Sequence[tuple[int, int]]) -> dict[tuple[int, int], dict[str, Any]]:
         """Return the columns that SQL finds in the records at (partition, offset), such as those of log lines."""
-        numbers, offsets = (", ".join(map(str, sorted(set(one)))) for one in zip(*positions, strict=True))
+        numbers, offsets = (
+            ", ".join(map(str, sorted(set(numbers)))) for numbers in zip(*positions, strict=True)
+        )
         try:
             rows = self._sql(
                 "rowpartition, rowoffset, *", f"rowpartition IN ({numbers}) AND rowoffset IN ({offsets})"
@@ -220,7 +224,7 @@ class Scanner:
         if not ranges:
             return
         consumer = self.consumer
-        remaining = {TopicPartition(self._topic, number): one for number, one in ranges.items()}
+        remaining = {TopicPartition(self._topic, number): bounds for number, bounds in ranges.items()}
         consumer.assign(list(remaining))
         consumer.resume(*remaining)
         for tp, (start, _) in remaining.items():
@@ -252,12 +256,12 @@ class Scanner:
         columns = [keys, values]
         if has_headers:
             columns.append(
-                [b"\n".join(name.encode() + b"=" + (one or b"") for name, one in row) for row in headers]
+                [b"\n".join(name.encode() + b"=" + (value or b"") for name, value in row) for row in headers]
             )
         found: set[int] = set()
         for column in columns:
             if self._contains(b"\n".join(filter(None, column))):
-                found.update(row for row, one in enumerate(column) if one and self._contains(one))
+                found.update(row for row, value in enumerate(column) if value and self._contains(value))
         return sorted(found)
 
     def _decoded(self, *columns: Sequence[Any]) -> tuple[list[bytes | None], list[bytes | None]]:

@@ -115,7 +115,7 @@ class Listing(Job):
         for number, offsets in missing.items():
             for record in scanner.fetch(number, sorted(offsets)):
                 known[number, record.offset] = entry_of(self.cluster, record)
-        return [known[one[1:]] for one in positions if one[1:] in known]
+        return [known[position[1:]] for position in positions if position[1:] in known]
 
     def with_line_columns(self, scanner: Scanner, entries: list[RecordPreview]) -> list[RecordPreview]:
         """If the records are mostly text, add the columns that SQL finds in them."""
@@ -143,7 +143,7 @@ def search(
 
     After each slice, yield the first matches so far, the unscanned ranges and the number of matches.
     """
-    unscanned = {number: one for number, one in ranges.items() if one[0] < one[1]}
+    unscanned = {number: bounds for number, bounds in ranges.items() if bounds[0] < bounds[1]}
     matches: Matches = {number: [] for number in unscanned}
     wanted, total = list(unscanned), 0
     size = FIRST_SLICE if is_filtered else 2 * count
@@ -234,7 +234,7 @@ class Follow(Listing):
                 self._wanted.wait(None)
                 self.check_cancelled()
                 states = self.cluster.describe_partitions(self.topic).get(self.topic, ())
-                new = {one.number: one.last_stable_offset for one in states if one.number in ends}
+                new = {state.number: state.last_stable_offset for state in states if state.number in ends}
                 ranges = {
                     number: (ends[number], end) for number, end in new.items() if end and end > ends[number]
                 }

@@ -116,7 +116,7 @@ def with_finite_numbers(value: Any) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
         return str(Decimal(value))
     if isinstance(value, dict):
-        return {name: with_finite_numbers(one) for name, one in value.items()}
+        return {name: with_finite_numbers(item) for name, item in value.items()}
     return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value
 
 

@@ -48,8 +48,10 @@ class ComponentsSample(msgspec.Struct, frozen=True):
 
     def connector(self, name: str) -> ConnectorInfo | None:
         """Return a connector's status. If several workers have it, prefer one that has an error."""
-        found = [one for one in self.connectors if one.name == name]
-        return min(found, key=lambda one: (one.error is None, one.state != "RUNNING"), default=None)
+        found = [connector for connector in self.connectors if connector.name == name]
+        return min(
+            found, key=lambda component: (component.error is None, component.state != "RUNNING"), default=None
+        )
 
 
 class ComponentsProbe(Probe[ComponentsSample]):

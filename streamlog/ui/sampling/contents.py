@@ -141,7 +141,7 @@ class ContentsProbe(Probe[ContentsSample]):
     def sample(self, now_ms: int) -> ContentsSample:
         topics, components = self._partitions.result.topics, self._components.result
         formats = {name: found for name, found in self.result.formats.items() if name in topics}
-        self._inspected = {name: one for name, one in self._inspected.items() if name in formats}
+        self._inspected = {name: inspected for name, inspected in self._inspected.items() if name in formats}
         self._with_errors &= topics.keys()
         names = [name for name in dict.fromkeys([*self._wanted, *topics]) if name in topics]
         for name in islice((name for name in names if self._is_due(topics[name], now_ms)), FORMATS_MAX):
@@ -162,7 +162,11 @@ class ContentsProbe(Probe[ContentsSample]):
         return records != topic.records and (not records or now_ms - inspected_ms > FORMAT_MS)
 
     def _format(self, topic: TopicSample) -> str | None:
-        filled = [one for one in topic.partitions if one.high_watermark != one.log_start_offset]
+        filled = [
+            partition
+            for partition in topic.partitions
+            if partition.high_watermark != partition.log_start_offset
+        ]
         if not filled:
             return "Empty"
         number, start, end = filled[0].number, filled[0].log_start_offset or 0, filled[0].high_watermark or 0
@@ -171,7 +175,7 @@ class ContentsProbe(Probe[ContentsSample]):
             records = partition.read(max(start, end - 4), 4) or partition.read(start, 4)
         except StreamlogError:
             return None
-        record = next((one for one in reversed(records) if one.value), None)
+        record = next((record for record in reversed(records) if record.value), None)
         if any(map(error_facts, records)):
             self._with_errors.add(topic.name)
         return "No values" if record is None else decode(self.cluster, record).format
@@ -185,7 +189,7 @@ class ContentsProbe(Probe[ContentsSample]):
         try:
             if before is not None and before.error is None and self._letters_of.get(topic.name) == topic:
                 is_resent = connectors.resent_filter(self.cluster, topic.name)
-                if not any(is_resent(*one) for group in before.groups for one in group.positions):
+                if not any(is_resent(*position) for group in before.groups for position in group.positions):
                     return before
             return read_letters(self.cluster, topic.name)
         except StreamlogError as error:

@@ -87,7 +87,7 @@ def assess(
 
 
 def _oldest(partitions: Iterable[PartitionLag]) -> int | None:
-    ages = [one.age_ms for one in partitions]
+    ages = [partition.age_ms for partition in partitions]
     return None if None in ages or not ages else max(age or 0 for age in ages)
 
 
@@ -178,17 +178,23 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
         totals: dict[Hashable, float | None] = {"out": before.get("out", 0)}
         for group in groups:
             old = self.result.get(group.name, group)
-            commits = {(one.topic, one.partition): one.committed for one in old.partitions}
-            for one in group.partitions:
-                earlier = commits.get((one.topic, one.partition))
-                count = 0 if earlier is None or one.committed is None else max(0, one.committed - earlier)
-                for key in ("out", ("out", group.name), ("out", group.name, one.topic)):
+            commits = {
+                (partition.topic, partition.partition): partition.committed for partition in old.partitions
+            }
+            for partition in group.partitions:
+                earlier = commits.get((partition.topic, partition.partition))
+                count = (
+                    0
+                    if earlier is None or partition.committed is None
+                    else max(0, partition.committed - earlier)
+                )
+                for key in ("out", ("out", group.name), ("out", group.name, partition.topic)):
                     totals[key] = (totals.get(key, before.get(key)) or 0) + count
-                lag_key = "lag", group.name, one.topic
+                lag_key = "lag", group.name, partition.topic
                 so_far = values.get(lag_key, 0)
-                values[lag_key] = None if so_far is None or one.lag is None else so_far + one.lag
+                values[lag_key] = None if so_far is None or partition.lag is None else so_far + partition.lag
             values["lag", group.name] = (
-                total(one.lag for one in group.partitions) if group.partitions else None
+                total(partition.lag for partition in group.partitions) if group.partitions else None
             )
             values["age", group.name] = _oldest(group.partitions)
         self._totals = totals
@@ -196,13 +202,13 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
 
     def _assessed(self, group: GroupSample) -> GroupSample:
         def progress(partitions: list[PartitionLag], *key: str) -> Progress:
-            lag = total(one.lag for one in partitions) if partitions else None
+            lag = total(partition.lag for partition in partitions) if partitions else None
             rate = self.history.rate(("out", *key), COMMIT_SPAN_MS)
             slope = self.history.slope(("lag", *key), TREND_SPAN_MS) if lag else None
             return assess(lag, _oldest(partitions), rate, slope, bool(group.members))
 
         by_topic: dict[str, list[PartitionLag]] = {}
-        for one in group.partitions:
-            by_topic.setdefault(one.topic, []).append(one)
+        for partition in group.partitions:
+            by_topic.setdefault(partition.topic, []).append(partition)
         topics = {topic: progress(lags, group.name, topic) for topic, lags in by_topic.items()}
         return msgspec.structs.replace(group, topics=topics, progress=progress(group.partitions, group.name))

@@ -79,16 +79,16 @@ def total(values: Iterable[int | None]) -> int | None:
 def topic_sample(name: str, partitions: tuple[PartitionState, ...]) -> TopicSample:
     records: int | None = 0
     under_replicated = offline = 0
-    for one in partitions:
-        if one.high_watermark is None or one.log_start_offset is None:
+    for partition in partitions:
+        if partition.high_watermark is None or partition.log_start_offset is None:
             records = None
         elif records is not None:
-            records += one.high_watermark - one.log_start_offset
-        if one.leader is None:
+            records += partition.high_watermark - partition.log_start_offset
+        if partition.leader is None:
             offline += 1
-        elif len(one.isr) < len(one.replicas):
+        elif len(partition.isr) < len(partition.replicas):
             under_replicated += 1
-    size_bytes = total([one.size_bytes for one in partitions])
+    size_bytes = total([partition.size_bytes for partition in partitions])
     return TopicSample(name, partitions, records, size_bytes, under_replicated, offline)
 
 
@@ -151,12 +151,16 @@ class PartitionsProbe(Probe[ClusterSample]):
         """Add the records that were appended to a topic since its last sample to the running totals."""
         is_new = name not in self._ends and self.sampled_ms is not None
         ends, appended = self._ends.setdefault(name, {}), 0
-        for one in partitions:
-            if one.high_watermark is not None:
-                count = max(0, one.high_watermark - ends.get(one.number, 0 if is_new else one.high_watermark))
-                ends[one.number] = one.high_watermark
+        for partition in partitions:
+            if partition.high_watermark is not None:
+                count = max(
+                    0,
+                    partition.high_watermark
+                    - ends.get(partition.number, 0 if is_new else partition.high_watermark),
+                )
+                ends[partition.number] = partition.high_watermark
                 appended += count
-                self._by_leader[one.leader] += count
+                self._by_leader[partition.leader] += count
         self._appended += appended
         self._totals["in", name] = (self._totals.get(("in", name)) or 0) + appended
         for old, new in zip(before, partitions, strict=False):
@@ -167,7 +171,9 @@ class PartitionsProbe(Probe[ClusterSample]):
         for name in self._ends.keys() - topics.keys():
             del self._ends[name], self._totals["in", name]
             self._isr_min.pop(name, None)
-        self.previous_leaders = {key: one for key, one in self.previous_leaders.items() if key[0] in topics}
+        self.previous_leaders = {
+            key: leader for key, leader in self.previous_leaders.items() if key[0] in topics
+        }
 
     def _below_min_isr(self, topic: TopicSample, now_ms: int) -> int | None:
         read_ms, least = self._isr_min.get(topic.name, (0, 0))
@@ -177,8 +183,8 @@ class PartitionsProbe(Probe[ClusterSample]):
             except (StreamlogError, KeyError):
                 return None
             self._isr_min[topic.name] = now_ms, least
-        led = [one for one in topic.partitions if one.leader is not None]
-        return sum(len(one.isr) < min(least, len(one.replicas)) for one in led)
+        led = [partition for partition in topic.partitions if partition.leader is not None]
+        return sum(len(partition.isr) < min(least, len(partition.replicas)) for partition in led)
 
     def _role(self) -> tuple[str, bool]:
         """Describe this process's relation to the cluster, and return whether no brokers are running."""
@@ -198,7 +204,11 @@ class PartitionsProbe(Probe[ClusterSample]):
         in_sync: Counter[int] = Counter()
         replicas: Counter[int] = Counter()
         layouts = Counter(
-            [(one.leader, one.isr, one.replicas) for topic in topics for one in topic.partitions]
+            [
+                (partition.leader, partition.isr, partition.replicas)
+                for topic in topics
+                for partition in topic.partitions
+            ]
         )
         for (leader, isr, assigned), count in layouts.items():
             leads[leader] += count

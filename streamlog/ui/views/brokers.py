@@ -79,21 +79,21 @@ def brokers() -> Response:
     cluster, previous = sampler.partitions.result, sampler.partitions.previous_leaders
     topics = sorted(
         cluster.topics.values(),
-        key=lambda one: (
-            -one.offline,
-            not one.under_replicated,
-            sampler.components.result.is_internal(one.name),
+        key=lambda topic: (
+            -topic.offline,
+            not topic.under_replicated,
+            sampler.components.result.is_internal(topic.name),
         ),
     )
     rows, paging = paged(
-        [(topic.name, one) for topic in topics for one in topic.partitions], PARTITIONS_SHOWN
+        [(topic.name, partition) for topic in topics for partition in topic.partitions], PARTITIONS_SHOWN
     )
     events = sampler.events.result
     data = {
         "brokers": [_card(sampler, broker, len(cluster.brokers) == 1) for broker in cluster.brokers],
         "partitions": [
-            {"topic": topic, "state": one, "previous_leader": previous.get((topic, one.number))}
-            for topic, one in rows
+            {"topic": topic, "state": state, "previous_leader": previous.get((topic, state.number))}
+            for topic, state in rows
         ],
         "paging": paging,
         "events": [
@@ -148,7 +148,7 @@ def _with_failover(sampler: Sampler, mark: Mark) -> Mark:
     if not mark.label.endswith("crashed"):
         return mark
     events = sampler.events.result.events
-    elected = [one.timestamp for one in events if one.kind == "election" and one.broker is not None]
+    elected = [event.timestamp for event in events if event.kind == "election" and event.broker is not None]
     delays = [time_ms - mark.x for time_ms in elected if 0 <= time_ms - mark.x < 1_000]
     return mark._replace(label=f"crash: new leaders after {min(delays):.0f} ms") if delays else mark
 
@@ -159,10 +159,14 @@ def _cut_off(broker_id: int) -> str:
     ids = [broker.id for broker in cluster.brokers]
     if len(ids) < 2:
         raise BadRequest("A single broker has no network to be cut off from.")
-    cut = [one for one in ids if one == broker_id or cluster.network.is_cut(one, "metadata")]
-    rest: list[int | str] = [*(one for one in ids if one not in cut), "metadata"]
-    cluster.network.partition(*({one} for one in cut), rest)
-    groups = [f"{{{one}}}" for one in cut] + ["{" + ", ".join(map(repr, rest)).replace("'", '"') + "}"]
+    cut = [
+        other_id for other_id in ids if other_id == broker_id or cluster.network.is_cut(other_id, "metadata")
+    ]
+    rest: list[int | str] = [*(other_id for other_id in ids if other_id not in cut), "metadata"]
+    cluster.network.partition(*({other_id} for other_id in cut), rest)
+    groups = [f"{{{other_id}}}" for other_id in cut] + [
+        "{" + ", ".join(map(repr, rest)).replace("'", '"') + "}"
+    ]
     return f"cluster.network.partition({', '.join(groups)})"
 
 

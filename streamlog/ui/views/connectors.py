@@ -20,22 +20,22 @@ def connectors() -> Response:
     rows, paging = paged(components.connectors)
     described = [
         {
-            "name": one.name,
-            "kind": one.kind,
+            "name": row.name,
+            "kind": row.kind,
             "description": without_passwords(node.detail)
-            if (node := components.nodes.get(f"{one.kind}:{one.name}"))
+            if (node := components.nodes.get(f"{row.kind}:{row.name}"))
             else None,
-            "state": one.state,
-            "color": health.color_of(one.state),
-            "topics": one.topics,
-            "records": one.records,
-            "refused": one.refused,
-            "lag": one.lag,
-            "error": None if one.error is None else visible(without_passwords(one.error), 2_000),
-            "pid": one.pid,
-            "dead_letters": one.dead_letters,
+            "state": row.state,
+            "color": health.color_of(row.state),
+            "topics": row.topics,
+            "records": row.records,
+            "refused": row.refused,
+            "lag": row.lag,
+            "error": None if row.error is None else visible(without_passwords(row.error), 2_000),
+            "pid": row.pid,
+            "dead_letters": row.dead_letters,
         }
-        for one in rows
+        for row in rows
     ]
     reason = probe.problem or components.problems.get("connectors")
     return render("connectors.html", {"connectors": described, "paging": paging, "unknown_because": reason})

@@ -150,9 +150,9 @@ def _visible(components: ComponentsSample, selected: str | None) -> tuple[list[s
     """Return the ids of the nodes to draw, their edges, and the number of nodes in the whole graph."""
     has_internal = choice("internal", ("hidden", "shown")) == "shown"
     ids = [
-        one.id
-        for one in components.nodes.values()
-        if has_internal or not one.is_internal or one.id == selected
+        node.id
+        for node in components.nodes.values()
+        if has_internal or not node.is_internal or node.id == selected
     ]
     count, kept = len(ids), set(ids)
     edges = list(
@@ -161,10 +161,10 @@ def _visible(components: ComponentsSample, selected: str | None) -> tuple[list[s
     if count > NODES_MAX:
         degrees = Counter(end for edge in edges for end in (edge.source, edge.target))
         center = selected or max(
-            ids, key=lambda one: (components.nodes[one].kind != "producer", degrees[one])
+            ids, key=lambda node_id: (components.nodes[node_id].kind != "producer", degrees[node_id])
         )
         kept = set(neighborhood([(edge.source, edge.target) for edge in edges], center, NEIGHBORS_MAX))
-        ids = [one for one in ids if one in kept]
+        ids = [node_id for node_id in ids if node_id in kept]
         edges = [edge for edge in edges if edge.source in kept and edge.target in kept]
     return ids, edges, count
 
@@ -208,7 +208,7 @@ def flow() -> Response:
     ids, flow_edges, count = _visible(components, selected)
     writers = Counter(edge.target for edge in components.edges)
     in_bytes = choice("unit", ("records", "bytes")) == "bytes"
-    nodes = [_node(sampler, components.nodes[one]) for one in ids]
+    nodes = [_node(sampler, components.nodes[node_id]) for node_id in ids]
     edges = [_edge(sampler, edge, writers, in_bytes) for edge in flow_edges]
     layout = lay_out(
         tuple(sorted(ids)),
@@ -255,7 +255,7 @@ def _steps(component: FlowNode) -> Response:
         if parent != index and 0 <= parent < len(nodes)
     }
     layout = lay_out(tuple(node.id for node in nodes), tuple(sorted(pairs)))
-    steps = [msgspec.structs.replace(one, detail=without_passwords(one.detail)) for one in component.steps]
+    steps = [msgspec.structs.replace(step, detail=without_passwords(step.detail)) for step in component.steps]
     data = {"name": component.name, "steps": steps}
     edges = [Edge(*pair, records_per_second=1) for pair in sorted(pairs)]
     return render("steps.html", data, is_live=False, nodes=nodes, edges=edges, layout=layout)

@@ -44,10 +44,10 @@ blueprint = Blueprint("groups", __name__)
 def groups() -> Response:
     sampler, shown = current_site().sampler, period()
     text = request.args.get("q", "").strip().lower()
-    matching = [one for one in health.readers(sampler) if text in one.group.lower()]
-    rows, paging = paged(sorted(matching, key=lambda one: (one.color not in ("bad", "warn"), one.name)))
+    matching = [reader for reader in health.readers(sampler) if text in reader.group.lower()]
+    rows, paging = paged(sorted(matching, key=lambda group: (group.color not in ("bad", "warn"), group.name)))
     window = shown.of(sampler.groups.history, 30)
-    charts = [sparkline(window.values(("lag", one.group)), one.color) for one in rows]
+    charts = [sparkline(window.values(("lag", row.group)), row.color) for row in rows]
     return render("groups.html", {"groups": rows, "paging": paging}, charts=charts, period=shown)
 
 
@@ -71,7 +71,9 @@ def group() -> Response:
     color = reader.color if reader.color in ("bad", "warn") else "violet"
     marks = shown.marks("rebalance", "connector", "query", about=(found.name, reader.name))
     oldest = max((age or 0 for _, age in ages), default=0)
-    unit = next((one for one in (365 * DAY_MS, DAY_MS, 3_600_000, 60_000) if oldest > 4 * one), 1_000)
+    unit = next(
+        (unit_ms for unit_ms in (365 * DAY_MS, DAY_MS, 3_600_000, 60_000) if oldest > 4 * unit_ms), 1_000
+    )
     rows, paging = paged(found.partitions)
     data = {
         "reader": reader,

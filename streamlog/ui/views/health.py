@@ -83,7 +83,9 @@ def readers(sampler: Sampler, topic: str | None = None) -> list[Reader]:
     """Return the readers of all topics or of one. Active readers come first, and then the most delayed."""
     groups = [group for group in sampler.groups.result.values() if topic is None or topic in group.topics]
     found = [reader(sampler, group, topic) for group in groups]
-    return sorted(found, key=lambda one: (one.state == "Inactive", -(one.age_ms or 0), -(one.lag or 0)))
+    return sorted(
+        found, key=lambda group: (group.state == "Inactive", -(group.age_ms or 0), -(group.lag or 0))
+    )
 
 
 def _replication(cluster: ClusterSample) -> str:
@@ -119,10 +121,12 @@ def problems(sampler: Sampler, all_readers: Sequence[Reader], now_ms: int) -> li
     """Return what is wrong, most important first."""
     found = list(_cluster_problems(sampler.partitions.result, now_ms))
     components = sampler.components.result
-    for one in components.connectors:
-        if one.state in ("FAILED", "RETRYING"):
-            headline = f"Connector {one.name} {'has failed' if one.state == 'FAILED' else 'is retrying'}"
-            found.append(Problem("bad", headline, _because(one.error), "/connectors", "Connectors"))
+    for connector in components.connectors:
+        if connector.state in ("FAILED", "RETRYING"):
+            headline = (
+                f"Connector {connector.name} {'has failed' if connector.state == 'FAILED' else 'is retrying'}"
+            )
+            found.append(Problem("bad", headline, _because(connector.error), "/connectors", "Connectors"))
     for query in components.queries.values():
         if query.error:
             link = f"/flow?node=query:{quote_plus(query.name)}"
@@ -148,15 +152,18 @@ def badges(sampler: Sampler) -> dict[str, tuple[str, str]]:
         "topics": len(cluster.topics),
         "groups": len(sampler.groups.result),
         "schemas": len(components.subjects),
-        "connectors": len({one.name for one in components.connectors}),
+        "connectors": len({connector.name for connector in components.connectors}),
     }
     found = {name: (number(count), "") for name, count in counts.items() if count}
     for state in ("PAUSED", "RETRYING", "FAILED"):
-        if count := len({one.name for one in components.connectors if one.state == state}):
+        if count := len({connector.name for connector in components.connectors if connector.state == state}):
             found["connectors"] = f"{count} {state.lower()}", color_of(state)
     letters = sampler.contents.result.letters.values()
-    if count := sum(one.count or 0 for one in letters):
-        found["letters"] = number(count) + ("" if all(one.is_complete for one in letters) else "+"), "warn"
+    if count := sum(topic.count or 0 for topic in letters):
+        found["letters"] = (
+            number(count) + ("" if all(topic.is_complete for topic in letters) else "+"),
+            "warn",
+        )
     if faulty := [broker.state for broker in cluster.brokers if broker.is_faulty]:
         found["brokers"] = f"{len(faulty)} {faulty[0] if len(set(faulty)) == 1 else 'faulty'}", "warn"
     return found

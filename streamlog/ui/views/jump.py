@@ -48,9 +48,9 @@ def _location(name: str, kind: str) -> str:
 @page(blueprint, "/jump", is_sampled=False)
 def jump() -> Any:
     text = request.args.get("q", "").strip().lower()
-    found = [one for one in _names(current_site().sampler) if text in one[0].lower()]
-    found.sort(key=lambda one: (one[0].lower() != text, not one[0].lower().startswith(text)))
-    exact = [one for one in found if one[0].lower() == text] or found
+    found = [entry for entry in _names(current_site().sampler) if text in entry[0].lower()]
+    found.sort(key=lambda entry: (entry[0].lower() != text, not entry[0].lower().startswith(text)))
+    exact = [entry for entry in found if entry[0].lower() == text] or found
     if len(exact) == 1 and not is_json():
         return redirect(_location(*exact[0]))
     results = [

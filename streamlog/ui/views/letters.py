@@ -49,7 +49,7 @@ def letters() -> Response:
     chosen = None if topic is None else _find(topic)
     groups, paging = paged([] if chosen is None else chosen.groups, GROUPS_SHOWN)
     data = {
-        "topics": {name: one.count for name, one in found.items()},
+        "topics": {name: letters.count for name, letters in found.items()},
         "topic": topic,
         "is_complete": chosen is None or chosen.is_complete,
         "groups": [_described(group) for group in groups],
@@ -68,10 +68,10 @@ def resend() -> str:
         offsets = [(parse_integer("partition", number), parse_integer("offset", offset))]
     elif form.get("group"):
         offsets = [
-            one
+            position
             for group in _find(topic).groups
             if _group_id(group) == form["group"]
-            for one in group.positions
+            for position in group.positions
         ]
         if not offsets:
             raise BadRequest("These letters have already been resent.")

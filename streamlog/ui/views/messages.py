@@ -79,7 +79,7 @@ def _between(topic: str, ranges: Ranges, since: str, until: str) -> Ranges:
     if not since and not until:
         return ranges
     with Scanner(current_site().cluster, topic, Filter(), Cancellation()) as scanner:
-        starts, ends = (scanner.first_at(ranges, parse_time(one)) if one else {} for one in (since, until))
+        starts, ends = (scanner.first_at(ranges, parse_time(text)) if text else {} for text in (since, until))
     bounds = {}
     for number, (start, end) in ranges.items():
         first, last = starts.get(number, start), ends.get(number, end)
@@ -89,14 +89,17 @@ def _between(topic: str, ranges: Ranges, since: str, until: str) -> Ranges:
 
 def _committed(topic: TopicSample) -> Ranges:
     """Return the committed offsets in the partitions that the URL selects."""
-    wanted = {parse_integer("partition", one) for one in request.args.getlist("partition") if one}
+    wanted = {parse_integer("partition", text) for text in request.args.getlist("partition") if text}
     if wanted and max(wanted) >= len(topic.partitions):
         raise BadRequest(f"Topic {topic.name} has no partition {max(wanted)}.")
     return {
-        one.number: (one.log_start_offset, max(one.log_start_offset, one.last_stable_offset))
-        for one in topic.partitions
-        if one.log_start_offset is not None and one.last_stable_offset is not None
-        if not wanted or one.number in wanted
+        partition.number: (
+            partition.log_start_offset,
+            max(partition.log_start_offset, partition.last_stable_offset),
+        )
+        for partition in topic.partitions
+        if partition.log_start_offset is not None and partition.last_stable_offset is not None
+        if not wanted or partition.number in wanted
     }
 
 
@@ -127,10 +130,10 @@ def _at_cursor(ranges: Ranges) -> Ranges:
     cursor = request.args.get("cursor")
     if not cursor:
         return ranges
-    found = [] if cursor == "end" else [_RANGE.fullmatch(one) for one in cursor.split(",")]
+    found = [] if cursor == "end" else [_RANGE.fullmatch(part) for part in cursor.split(",")]
     if None in found:
         raise BadRequest("Invalid cursor: expected ranges such as 0:100-200,1:0-50.")
-    return _clipped({int(one[1]): (int(one[2]), int(one[3])) for one in found if one}, ranges)
+    return _clipped({int(match[1]): (int(match[2]), int(match[3])) for match in found if match}, ranges)
 
 
 def _listing(topic: str, filter: Filter, ranges: Ranges, start: str) -> Listing:
@@ -268,9 +271,14 @@ def messages(name: str) -> Response:
 
 
 def _omissions(topic: TopicSample) -> Iterator[str]:
-    if offline := [str(one.number) for one in topic.partitions if one.high_watermark is None]:
+    if offline := [
+        str(partition.number) for partition in topic.partitions if partition.high_watermark is None
+    ]:
         yield f"Partitions without a leader are not shown: {', '.join(offline[:20])}."
-    if pending := sum((one.high_watermark or 0) - (one.last_stable_offset or 0) for one in topic.partitions):
+    if pending := sum(
+        (partition.high_watermark or 0) - (partition.last_stable_offset or 0)
+        for partition in topic.partitions
+    ):
         yield f"The newest {pending:,} offsets are hidden until an open transaction ends."
 
 
@@ -305,7 +313,9 @@ def export_records(name: str) -> Response:
             with Scanner(site.cluster, name, filter, cancellation) as scanner:
                 scanner.scan({0: (0, 1)} if filter.where else {})  # report an invalid filter as an error page
                 yield b""
-                rows = (export.record_row(site.cluster, one) for one in export.matching(scanner, ranges))
+                rows = (
+                    export.record_row(site.cluster, record) for record in export.matching(scanner, ranges)
+                )
                 yield from (export.as_csv if kind == "csv" else export.as_json_lines)(export.COLUMNS, rows)
         finally:
             site.exports.discard(cancellation)

@@ -20,7 +20,11 @@ blueprint = Blueprint("metrics", __name__)
 
 def _main_values(attributes: dict[str, float]) -> dict[str, float | None]:
     """Return the most useful attributes. A histogram without values has no percentiles."""
-    names = [one for one in ("Value", "Count", "99thPercentile", "OneMinuteRate") if one in attributes]
+    names = [
+        attribute
+        for attribute in ("Value", "Count", "99thPercentile", "OneMinuteRate")
+        if attribute in attributes
+    ]
     is_empty = attributes.get("Count") == 0
     return {
         name: None if is_empty and name.endswith("Percentile") else attributes[name]

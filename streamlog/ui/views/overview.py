@@ -28,14 +28,18 @@ def overview() -> Response:
     sampler, shown = current_site().sampler, period()
     cluster, history = sampler.partitions.result, sampler.partitions.history
     readers = health.readers(sampler)
-    active = [one for one in readers if one.state != "Inactive" and one.age_ms is not None]
+    active = [reader for reader in readers if reader.state != "Inactive" and reader.age_ms is not None]
     is_internal = sampler.components.result.is_internal
     busiest = nlargest(
         ROWS,
         cluster.topics.values(),
-        key=lambda one: (not is_internal(one.name), history.rate(("in", one.name)) or 0, one.records or 0),
+        key=lambda topic: (
+            not is_internal(topic.name),
+            history.rate(("in", topic.name)) or 0,
+            topic.records or 0,
+        ),
     )
-    letters = [one for one in sampler.contents.result.letters.values() if one.count]
+    letters = [topic for topic in sampler.contents.result.letters.values() if topic.count]
     data = {
         "problems": health.problems(sampler, readers, shown.end_ms),
         "records_in_per_second": history.rate("in"),
@@ -50,7 +54,7 @@ def overview() -> Response:
         "below_min_isr": cluster.below_min_isr,
         "topics": topic_rows(sampler, busiest),
         "readers": readers[: ROWS - bool(letters)],
-        "dead_letters": {one.topic: one.count for one in letters},
+        "dead_letters": {topic.topic: topic.count for topic in letters},
     }
     return render("overview.html", data, period=shown, **_drawings(sampler, shown, data, readers))
 
@@ -89,10 +93,12 @@ def _drawings(
         "throughput": _throughput(sampler, shown),
         "lag": line_chart(lag_lines, shown.span, CHART_SIZE, marks=shown.marks("connector", "query")),
         "lag_lines": lag_lines,
-        "topic_charts": [sparkline(partitions.rates(("in", one["name"])), "blue") for one in data["topics"]],
+        "topic_charts": [
+            sparkline(partitions.rates(("in", topic["name"])), "blue") for topic in data["topics"]
+        ],
         "reader_charts": [
-            sparkline(groups.values(("lag", one.group)), colors.get(one.name, "gray"))
-            for one in data["readers"]
+            sparkline(groups.values(("lag", reader.group)), colors.get(reader.name, "gray"))
+            for reader in data["readers"]
         ],
     }
 
@@ -120,11 +126,11 @@ def _lag_lines(sampler: Sampler, shown: Period, readers: list[health.Reader]) ->
     window = shown.of(sampler.groups.history)
     order = {"bad": 0, "warn": 1, "good": 2}
     chosen = sorted(
-        readers, key=lambda one: (order.get(one.color, 3), -(one.lag or 0).bit_length(), one.name)
+        readers, key=lambda reader: (order.get(reader.color, 3), -(reader.lag or 0).bit_length(), reader.name)
     )
     lines = []
     colors = iter(LAG_COLORS)
-    for index, one in enumerate(chosen[: len(LAG_COLORS)]):
-        color = "bad" if one.color == "bad" and index == 0 else next(colors)
-        lines.append(Line(one.name, color, window.values(("lag", one.group)), index < 2))
+    for index, lagging in enumerate(chosen[: len(LAG_COLORS)]):
+        color = "bad" if lagging.color == "bad" and index == 0 else next(colors)
+        lines.append(Line(lagging.name, color, window.values(("lag", lagging.group)), index < 2))
     return lines

@@ -151,7 +151,11 @@ class Period(NamedTuple):
         events = current_site().sampler.events.result.events
         recent = events[bisect_left(events, self.start_ms, key=lambda event: event.timestamp) :]
         return marks(
-            [one for one in recent if one.kind in kinds and (not about or (one.group or one.name) in about)]
+            [
+                event
+                for event in recent
+                if event.kind in kinds and (not about or (event.group or event.name) in about)
+            ]
         )
 
 

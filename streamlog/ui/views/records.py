@@ -96,9 +96,9 @@ def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
         group.name
         for group in site.sampler.groups.result.values()
         if topic.name in group.topics
-        for one in group.partitions
-        if (one.topic, one.partition) == (topic.name, record.partition)
-        and (one.committed or 0) > record.offset
+        for partition in group.partitions
+        if (partition.topic, partition.partition) == (topic.name, record.partition)
+        and (partition.committed or 0) > record.offset
     ]
     has_short_key = record.key is not None and len(record.key) <= KEY_BYTES_MAX
     return {

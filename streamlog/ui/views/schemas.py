@@ -53,7 +53,7 @@ def _described(schema: RegisteredSchema) -> dict[str, Any]:
         "id": schema.id,
         "type": schema.type,
         "format": SCHEMA_FORMATS[schema.type],
-        "references": [one._asdict() for one in schema.references],
+        "references": [reference._asdict() for reference in schema.references],
     }
 
 
@@ -93,7 +93,7 @@ def subject() -> Response:
     registry = site.cluster.schemas
     versions = registry.versions(name)
     schema = registry.get(name, integer("version", 1) or versions[-1])
-    earlier = [one for one in versions if one < (schema.version or 0)]
+    earlier = [version for version in versions if version < (schema.version or 0)]
     against = integer("against", 1) or (earlier[-1] if earlier else None)
     at = versions.index(schema.version or versions[-1])
     trial = site.trials.get(request.args.get("trial", ""))
@@ -123,8 +123,11 @@ def of_topic(name: str) -> Response:
     topic, registry = find_topic(name), current_site().cluster.schemas
     subjects = set(registry.subjects())
     found = [registry.get(subject) for subject in (f"{name}-value", f"{name}-key") if subject in subjects]
-    data = {"topic": heading(topic), "schemas": [{**_described(one), "text": one.schema} for one in found]}
-    return render("topic_schema.html", data, is_live=False, pieces=[_pieces(one) for one in found])
+    data = {
+        "topic": heading(topic),
+        "schemas": [{**_described(schema), "text": schema.schema} for schema in found],
+    }
+    return render("topic_schema.html", data, is_live=False, pieces=[_pieces(schema) for schema in found])
 
 
 def _draft() -> tuple[str, str, RegisteredSchema]:
@@ -147,7 +150,11 @@ def check() -> str:
     except InvalidSchemaError as error:
         verdict, messages = "Invalid", [str(error)]
     trial_id = site.new_id()
-    trial = {"verdict": verdict, "messages": [visible(one, 1_000) for one in messages[:50]], "text": text}
+    trial = {
+        "verdict": verdict,
+        "messages": [visible(message, 1_000) for message in messages[:50]],
+        "text": text,
+    }
     site.trials = dict([*site.trials.items(), (trial_id, trial)][-TRIALS_MAX:])
     return url("/schema", subject=name, trial=trial_id)
 

@@ -95,7 +95,9 @@ def sql() -> Response:
     site = current_site()
     query, run_id = _query()
     topics = [
-        name for name, one in site.sampler.partitions.result.topics.items() if one.records and name[0] != "_"
+        name
+        for name, topic in site.sampler.partitions.result.topics.items()
+        if topic.records and name[0] != "_"
     ]
     data: dict[str, Any] = {"statement": "", "result": None, "history": site.statements}
     if query is None:
@@ -150,7 +152,7 @@ def _number(value: Any) -> float | None:
 def _is_numeric(rows: Sequence[Sequence[Any]], at: int) -> bool:
     present = [row[at] for row in rows[:200] if row[at] is not None]
     return bool(present) and all(
-        isinstance(one, (int, float, Decimal)) and not isinstance(one, bool) for one in present
+        isinstance(value, (int, float, Decimal)) and not isinstance(value, bool) for value in present
     )
 
 
@@ -190,7 +192,7 @@ def _drawing(
     if is_time or (0 in numeric and series != [0]):
         position = _milliseconds if is_time and not is_epoch else _number
         points = sorted(
-            ((x, row) for row in rows if (x := position(row[0])) is not None), key=lambda one: one[0]
+            ((x, row) for row in rows if (x := position(row[0])) is not None), key=lambda point: point[0]
         )
         span = (points[0][0], points[-1][0]) if points else (0, 1)
         ticks = None if is_time else [(tick, compact(tick)) for tick in value_ticks(*span)]

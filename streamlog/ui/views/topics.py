@@ -142,7 +142,7 @@ def readers(name: str) -> Response:
     topic, sampler, shown = find_topic(name), current_site().sampler, period()
     rows, paging = paged(health.readers(sampler, name))
     window = shown.of(sampler.groups.history, 30)
-    charts = [sparkline(window.values(("lag", one.group, name)), one.color) for one in rows]
+    charts = [sparkline(window.values(("lag", row.group, name)), row.color) for row in rows]
     data = {"topic": heading(topic), "readers": rows, "paging": paging}
     return render("topic_readers.html", data, charts=charts, period=shown)
 

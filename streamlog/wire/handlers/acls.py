@@ -61,15 +61,15 @@ def create_acls(exchange: Exchange) -> Message:
         exchange.cluster,
         [
             Acl(
-                one["resource_type"],
-                one["resource_name"],
-                one["resource_pattern_type"],
-                one["principal"],
-                one["host"],
-                one["operation"],
-                one["permission_type"],
+                creation["resource_type"],
+                creation["resource_name"],
+                creation["resource_pattern_type"],
+                creation["principal"],
+                creation["host"],
+                creation["operation"],
+                creation["permission_type"],
             )
-            for one in creations
+            for creation in creations
         ],
     )
     return {"results": [_outcome(error) for error in errors]}
@@ -98,7 +98,7 @@ def delete_acls(exchange: Exchange) -> Message:
                     for acl in found
                 ],
             }
-            for found in delete(exchange.cluster, [_filter(one) for one in filters])
+            for found in delete(exchange.cluster, [_filter(acl_filter) for acl_filter in filters])
         ]
     }
 

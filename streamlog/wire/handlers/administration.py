@@ -42,18 +42,18 @@ def describe_cluster(exchange: Exchange) -> Message:
             "cluster_id": "",
         }
     exchange.listener.open_missing_endpoints()
-    present = {one["node_id"] for one in brokers_of(exchange)}
+    present = {broker["node_id"] for broker in brokers_of(exchange)}
     brokers = brokers_of(exchange, with_fenced=exchange.message["include_fenced_brokers"])
     return {
         "cluster_id": exchange.listener.cluster_id,
         "controller_id": exchange.cluster.metadata.image.controller_id,
         "brokers": [
             {
-                "broker_id": one["node_id"],
-                **{field: one[field] for field in ("host", "port", "rack")},
-                "is_fenced": one["node_id"] not in present,
+                "broker_id": broker["node_id"],
+                **{field: broker[field] for field in ("host", "port", "rack")},
+                "is_fenced": broker["node_id"] not in present,
             }
-            for one in brokers
+            for broker in brokers
         ],
         "cluster_authorized_operations": cluster_operations(exchange),
     }
@@ -258,7 +258,7 @@ def alter_partition_reassignments(exchange: Exchange) -> Message:
     exchange.cluster.peers.open()
     for topic in exchange.message["topics"]:
         name = topic["name"]
-        targets = {one["partition_index"]: one["replicas"] for one in topic["partitions"]}
+        targets = {partition["partition_index"]: partition["replicas"] for partition in topic["partitions"]}
         errors = {} if may_change else _replication_factor_errors(exchange, name, targets)
         allowed = {index: replicas for index, replicas in targets.items() if (name, index) not in errors}
         try:

@@ -223,8 +223,8 @@ def in_sequence(*rules: Rule) -> Rule:
     """Return a rule that applies several rules in order, until one returns a response."""
 
     def rule(access: Access) -> Message | None:
-        for one in rules:
-            response = one(access)
+        for rule in rules:
+            response = rule(access)
             if response is not None:
                 return response
         return None
@@ -260,7 +260,7 @@ def filter_listing(path: str, kind: ResourceType) -> Rule:
 
         def amend(response: Message) -> None:
             response[response_field] = [
-                one for one in response.get(response_field, ()) if access.may(DESCRIBE, kind, one[field])
+                item for item in response.get(response_field, ()) if access.may(DESCRIBE, kind, item[field])
             ]
 
         access.exchange.amend = amend
@@ -329,8 +329,10 @@ def offset_fetch(access: Access) -> Message | None:
         elif topics is not None:
             named = [(access.topic_name(topic), topic) for topic in topics]
             may_see = {name: name is None or access.may(DESCRIBE, TOPIC, name) for name, _ in named}
-            hidden[group["group_id"]] = _no_offsets([one for name, one in named if not may_see[name]], TOPIC)
-            group["topics"] = [one for name, one in named if may_see[name]]
+            hidden[group["group_id"]] = _no_offsets(
+                [item for name, item in named if not may_see[name]], TOPIC
+            )
+            group["topics"] = [item for name, item in named if may_see[name]]
         else:
             hidden[group["group_id"]] = []
     if denied and not is_new:
@@ -416,9 +418,9 @@ def describe_transactions(access: Access) -> Message | None:
     add_denied = access.exchange.amend or (lambda _: None)
 
     def amend(response: Message) -> None:
-        for one in response["transaction_states"]:
-            topics = one.get("topics", ())
-            one["topics"] = [topic for topic in topics if access.may(DESCRIBE, TOPIC, topic["topic"])]
+        for state in response["transaction_states"]:
+            topics = state.get("topics", ())
+            state["topics"] = [topic for topic in topics if access.may(DESCRIBE, TOPIC, topic["topic"])]
         add_denied(response)
 
     access.exchange.amend = amend
@@ -486,7 +488,9 @@ def alter_credentials(access: Access) -> Message | None:
         return None
     requested = (*access.message["deletions"], *access.message["upsertions"])
     denied = {"error_code": CODES[CLUSTER], "error_message": None}
-    return {"results": [{**denied, "user": user} for user in dict.fromkeys(one["name"] for one in requested)]}
+    return {
+        "results": [{**denied, "user": user} for user in dict.fromkeys(topic["name"] for topic in requested)]
+    }
 
 
 RULES: Final[dict[int, Rule]] = {

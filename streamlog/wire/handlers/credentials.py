@@ -25,7 +25,7 @@ NUMBERS: Final = {name: number for number, name in MECHANISMS.items()}
 
 def describe_user_scram_credentials(exchange: Exchange) -> Message:
     """Handle DescribeUserScramCredentials v0. Returns mechanisms and iterations, but never keys."""
-    requested = [one["name"] for one in exchange.message["users"] or ()]
+    requested = [user["name"] for user in exchange.message["users"] or ()]
     results = []
     for user, found in describe_credentials(exchange.cluster, requested).items():
         if isinstance(found, StreamlogError):
@@ -35,7 +35,10 @@ def describe_user_scram_credentials(exchange: Exchange) -> Message:
                     f"Attempt to describe a user credential that does not exist: {user}"
                 )
             continue
-        infos = [{"mechanism": NUMBERS[one.mechanism], "iterations": one.iterations} for one in found]
+        infos = [
+            {"mechanism": NUMBERS[credential.mechanism], "iterations": credential.iterations}
+            for credential in found
+        ]
         results.append({"user": user, "credential_infos": infos})
     return {"results": results}
 
@@ -51,23 +54,25 @@ def alter_user_scram_credentials(exchange: Exchange) -> Message:
         error = SecurityDisabledError(
             "cannot alter credentials because this listener has no users; use a listener that has users"
         )
-        names = (one["name"] for one in (*request["deletions"], *request["upsertions"]))
+        names = (change["name"] for change in (*request["deletions"], *request["upsertions"]))
         return {"results": [_outcome(user, error) for user in dict.fromkeys(names)]}
-    upserted = [_credential(one) for one in request["upsertions"]]
-    deleted = [(one["name"], _mechanism(one)) for one in request["deletions"]]
+    upserted = [_credential(upsertion) for upsertion in request["upsertions"]]
+    deleted = [(deletion["name"], _mechanism(deletion)) for deletion in request["deletions"]]
     errors = alter_credentials(exchange.cluster, upserted, deleted)
     return {"results": [_outcome(user, error) for user, error in errors.items()]}
 
 
-def _mechanism(one: Message) -> str:
+def _mechanism(change: Message) -> str:
     """Return the mechanism's name. An unknown one gets a placeholder that later validation rejects."""
-    return MECHANISMS.get(one["mechanism"], f"mechanism {one['mechanism']}")
+    return MECHANISMS.get(change["mechanism"], f"mechanism {change['mechanism']}")
 
 
-def _credential(one: Message) -> ScramCredential:
-    mechanism, secret = _mechanism(one), bytes(one["salted_password"])
+def _credential(upsertion: Message) -> ScramCredential:
+    mechanism, secret = _mechanism(upsertion), bytes(upsertion["salted_password"])
     keys = keys_of(secret, mechanism) if mechanism in HASHES else (b"", b"")
-    return ScramCredential(one["name"], mechanism, one["iterations"], bytes(one["salt"]), *keys)
+    return ScramCredential(
+        upsertion["name"], mechanism, upsertion["iterations"], bytes(upsertion["salt"]), *keys
+    )
 
 
 def _outcome(user: str, error: StreamlogError | None) -> Message:

@@ -129,7 +129,7 @@ def for_topic(error: StreamlogError) -> str:
         reason = f"'{name}' is not allowed"
     elif len(name) > _NAME_LENGTH_MAX:
         reason = f"the length of '{_short(name)}' is longer than the max allowed length {_NAME_LENGTH_MAX}"
-    elif not all(one.isascii() and (one.isalnum() or one in "._-") for one in name):
+    elif not all(character.isascii() and (character.isalnum() or character in "._-") for character in name):
         reason = f"'{name}' contains one or more characters other than ASCII alphanumerics, '.', '_' and '-'"
     else:
         return str(error)
@@ -180,7 +180,7 @@ def _topic_config(error: ConfigError) -> str:
         if suggestion
         else ""
     )
-    option = next((one for one in TopicConfig.options() if name in (one.name, one.dotted)), None)
+    option = next((option for option in TopicConfig.options() if name in (option.name, option.dotted)), None)
     if option is None and not _is_known(str(name)):
         return f"Unknown topic config name: {_short(name)}{hint}"
     dotted = name if option is None else option.dotted

@@ -76,7 +76,9 @@ class Fetching:
         self._exchange = exchange
         self._watches = watches
         topics = exchange.listener.topic_ids.name(request["topics"], "topic")
-        wanted = {(one["topic"], part["partition"]): part for one in topics for part in one["partitions"]}
+        wanted = {
+            (topic["topic"], part["partition"]): part for topic in topics for part in topic["partitions"]
+        }
         self._wanted: list[tuple[str, Message]] = [(topic, part) for (topic, _), part in wanted.items()]
         self._ids = {topic["topic"]: topic["topic_id"] for topic in topics}
         self._bytes_max = min(request["max_bytes"], FETCH_BYTES_MAX)

@@ -96,7 +96,12 @@ def sync_group(exchange: Exchange) -> None:
         group_instance_id=request["group_instance_id"],
         protocol_type=request["protocol_type"],
         protocol=request["protocol_name"],
-        assignments=tuple([(one["member_id"], bytes(one["assignment"])) for one in request["assignments"]]),
+        assignments=tuple(
+            [
+                (assignment["member_id"], bytes(assignment["assignment"]))
+                for assignment in request["assignments"]
+            ]
+        ),
     )
 
     def synced(reply: SyncGroupReply) -> Message:

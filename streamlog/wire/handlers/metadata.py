@@ -46,8 +46,8 @@ def metadata(exchange: Exchange) -> Message:
         )
         uses_ids = exchange.version >= 12  # an ID overrides the name, which the Java client sets to ""
         named = dict.fromkeys(
-            (None if uses_ids and one["topic_id"] != NO_ID else one["name"], one["topic_id"])
-            for one in requested
+            (None if uses_ids and topic["topic_id"] != NO_ID else topic["name"], topic["topic_id"])
+            for topic in requested
         )
         topics = [_requested_topic(exchange, name, topic_id, may_create) for name, topic_id in named]
     return {

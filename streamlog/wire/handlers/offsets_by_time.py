@@ -52,7 +52,11 @@ def list_offsets(exchange: Exchange) -> Message:
     level = ISOLATION_LEVELS[exchange.message["isolation_level"] == 1]
     topics = exchange.message["topics"]
     named = Counter(
-        [(topic["name"], one["partition_index"]) for topic in topics for one in topic["partitions"]]
+        [
+            (topic["name"], partition["partition_index"])
+            for topic in topics
+            for partition in topic["partitions"]
+        ]
     )
     return {
         "topics": [
@@ -60,9 +64,13 @@ def list_offsets(exchange: Exchange) -> Message:
                 "name": topic["name"],
                 "partitions": [
                     _offset_of(
-                        exchange, topic["name"], one, level, named[topic["name"], one["partition_index"]]
+                        exchange,
+                        topic["name"],
+                        partition,
+                        level,
+                        named[topic["name"], partition["partition_index"]],
                     )
-                    for one in topic["partitions"]
+                    for partition in topic["partitions"]
                 ],
             }
             for topic in topics
@@ -81,7 +89,9 @@ def offset_for_leader_epoch(exchange: Exchange) -> Message:
         "topics": [
             {
                 "topic": topic["topic"],
-                "partitions": [_end_of(exchange, topic["topic"], one) for one in topic["partitions"]],
+                "partitions": [
+                    _end_of(exchange, topic["topic"], partition) for partition in topic["partitions"]
+                ],
             }
             for topic in exchange.message["topics"]
         ]

@@ -69,7 +69,7 @@ class Pattern:
             if callable(matcher):
                 reached.add(state)
             elif matcher is None or (is_begin if matcher is BEGIN else is_end):
-                waiting += [one for one in following if one not in seen]
+                waiting += [state for state in following if state not in seen]
                 seen.update(following)
         return reached
 

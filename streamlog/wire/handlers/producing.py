@@ -211,7 +211,7 @@ def _answer(
         if errors:
             return exchange.drop(f"a record sent with acks=0 was rejected: {errors[0]}")
         return exchange.answer(None)
-    by_partition = {(name, index): one for (name, index, _), one in zip(entries, results, strict=True)}
+    by_partition = {(name, index): result for (name, index, _), result in zip(entries, results, strict=True)}
     for key, error in rejected.items():
         by_partition.setdefault(key, Produced(-1, -1, -1, error))
     responses = []

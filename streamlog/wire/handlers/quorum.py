@@ -32,18 +32,18 @@ def describe_quorum(exchange: Exchange) -> Message:
             {
                 "topic_name": topic["topic_name"],
                 "partitions": [
-                    _described(exchange, topic["topic_name"], one["partition_index"], brokers)
-                    for one in topic["partitions"]
+                    _described(exchange, topic["topic_name"], partition["partition_index"], brokers)
+                    for partition in topic["partitions"]
                 ],
             }
             for topic in exchange.message["topics"]
         ],
         "nodes": [
             {
-                "node_id": one["node_id"],
-                "listeners": [{"name": protocol, "host": one["host"], "port": one["port"]}],
+                "node_id": broker["node_id"],
+                "listeners": [{"name": protocol, "host": broker["host"], "port": broker["port"]}],
             }
-            for one in brokers
+            for broker in brokers
         ],
     }
 
@@ -60,7 +60,7 @@ def _described(exchange: Exchange, topic: str, index: int, brokers: list[Message
         }
     metadata, now_ms = exchange.cluster.metadata, exchange.cluster.runtime.clock.wall_ms()
     leader, end_offset = metadata.image.controller_id, metadata.state.log_end_offset
-    voters = sorted({leader, *(one["node_id"] for one in brokers)})
+    voters = sorted({leader, *(broker["node_id"] for broker in brokers)})
     return {
         "partition_index": index,
         "error_message": "",

@@ -93,8 +93,8 @@ def alter_client_quotas(exchange: Exchange) -> Message:
 def _alteration(entry: Message) -> Alteration:
     """Parse one entry of the request. Raise InvalidRequestError if it is invalid."""
     names: dict[str, str] = {}
-    for one in entry["entity"]:
-        kind, name = one["entity_type"], one["entity_name"]
+    for entity in entry["entity"]:
+        kind, name = entity["entity_type"], entity["entity_name"]
         if kind not in TYPES or kind in names:
             raise InvalidRequestError(
                 f"invalid or duplicate entity type {kind!r}: expected {', '.join(TYPES)} or both, each at most once"

@@ -56,7 +56,7 @@ def _is_slow_metadata(exchange: Exchange) -> bool:
     cluster, requested = exchange.cluster, exchange.message["topics"] or ()
     if len(requested) > INLINE_PARTITIONS_MAX or exchange.listener.has_missing_endpoints:
         return True
-    images = [cluster.topics.get(one["name"]) for one in requested] or [*cluster.topics.copy().values()]
+    images = [cluster.topics.get(topic["name"]) for topic in requested] or [*cluster.topics.copy().values()]
     sizes = [INLINE_PARTITIONS_MAX if image is None else len(image.partitions) for image in images]
     return sum(sizes) >= INLINE_PARTITIONS_MAX
 

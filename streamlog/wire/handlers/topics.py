@@ -61,7 +61,9 @@ def _created(exchange: Exchange, topic: Message, times: int, validate_only: bool
     name = topic["name"]
     try:
         _check_once(name, times)
-        assignments = {one["partition_index"]: one["broker_ids"] for one in topic["assignments"]} or None
+        assignments = {
+            assignment["partition_index"]: assignment["broker_ids"] for assignment in topic["assignments"]
+        } or None
         create = CreateTopic(
             name,
             topic["num_partitions"],
@@ -144,7 +146,9 @@ def create_partitions(exchange: Exchange) -> Message:
     for topic, times in _by_name(exchange.message["topics"]):
         name = topic["name"]
         assignments = topic["assignments"]
-        replica_lists = None if assignments is None else [one["broker_ids"] for one in assignments]
+        replica_lists = (
+            None if assignments is None else [assignment["broker_ids"] for assignment in assignments]
+        )
         create = CreatePartitions(name, topic["count"], replica_lists)
         try:
             _check_once(name, times)
@@ -172,7 +176,9 @@ def delete_records(exchange: Exchange) -> None:
     topics = [(topic["name"], topic["partitions"]) for topic in request["topics"]]
     results: dict[tuple[str, int], Message] = {}
     offsets = {
-        (name, one["partition_index"]): one["offset"] for name, partitions in topics for one in partitions
+        (name, partition["partition_index"]): partition["offset"]
+        for name, partitions in topics
+        for partition in partitions
     }
 
     def record_result(name: str, index: int, low_watermark: int, error_code: int) -> None:
@@ -187,7 +193,9 @@ def delete_records(exchange: Exchange) -> None:
                     "topics": [
                         {
                             "name": name,
-                            "partitions": [results[name, one["partition_index"]] for one in partitions],
+                            "partitions": [
+                                results[name, partition["partition_index"]] for partition in partitions
+                            ],
                         }
                         for name, partitions in topics
                     ]

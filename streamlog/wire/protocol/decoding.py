@@ -210,7 +210,7 @@ class Decoding(FunctionSource):
         self.line(f"if left < 0: raise_too_many({field.name!r})")
         if field.type in CODES and field.type != "uuid":
             code = CODES[field.type]
-            short = self.keep([one.unpack_from for one in numbers(code)], "short")
+            short = self.keep([number_format.unpack_from for number_format in numbers(code)], "short")
             self.line(f"if {count} < {SHORT_MAX}: {name} = list({short}[{count}](data, at))")
             self.line(f'else: {name} = list(unpack_from(f">{{{count}}}{code}", data, at))')
             self.line(f"at += {count} * {element_bytes_min}")
@@ -232,7 +232,7 @@ class Decoding(FunctionSource):
         if field.type == "struct":
             if field.may_be_null(self.version) and not as_element:
                 return 1
-            inner = [one for one in field.fields if one.is_in(self.version) and one.tag is None]
+            inner = [child for child in field.fields if child.is_in(self.version) and child.tag is None]
             return max(1, sum(map(self.bytes_min, inner)) + self.is_flexible)
         if field.type in CODES:
             return calcsize(">" + CODES[field.type])

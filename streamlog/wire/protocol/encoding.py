@@ -57,12 +57,12 @@ def find_mismatch(fields: tuple[Field, ...], version: int, message: Any, path: s
         if field.is_array and not isinstance(value, (list, tuple)):
             return f"{here} is {type(value).__name__}, not a list"
         for index, element in enumerate(value if field.is_array else [value]):
-            one = f"{here}[{index}]" if field.is_array else here
+            location = f"{here}[{index}]" if field.is_array else here
             if field.type == "struct":
-                if found := find_mismatch(field.fields, version, element, one):
+                if found := find_mismatch(field.fields, version, element, location):
                     return found
             elif not _fits(field.type, element):
-                return f"{one} is {element!r:.80}, which is not a valid {field.type}"
+                return f"{location} is {element!r:.80}, which is not a valid {field.type}"
     return None
 
 
@@ -148,7 +148,7 @@ class Encoding(FunctionSource):
         self.begin("else:")
         self.flush()
         self.line("tags = []")
-        for field, name in sorted(fields, key=lambda one: one[0].tag or 0):
+        for field, name in sorted(fields, key=lambda field: field[0].tag or 0):
             source = Encoding(self.version, self.is_flexible)
             source.field(field, "value")
             encode = self.keep(source.function())
@@ -214,7 +214,7 @@ class Encoding(FunctionSource):
         self.begin(f"if {count} > 0:")
         if field.type in CODES and field.type != "uuid":
             code = CODES[field.type]
-            short = self.keep([one.pack for one in numbers(code)], "short")
+            short = self.keep([number_format.pack for number_format in numbers(code)], "short")
             self.line(f"if {count} < {SHORT_MAX}: add({short}[{count}](*{name}))")
             self.line(f'else: add(pack(f">{{{count}}}{code}", *{name}))')
         else:
@@ -223,7 +223,7 @@ class Encoding(FunctionSource):
             if field.type == "struct":
                 self.struct(field.fields, element)
             else:
-                one = Field(field.name, field.type, False, field.versions, None, None, None, ())
-                self.field(one, element)
+                element_field = Field(field.name, field.type, False, field.versions, None, None, None, ())
+                self.field(element_field, element)
             self.end()
         self.end()

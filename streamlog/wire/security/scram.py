@@ -179,7 +179,7 @@ class ScramServer:
         signature = hmac.digest(known.stored_key, signed, name)
         if len(proof) != len(signature):
             raise SaslAuthenticationError(INVALID_CREDENTIALS)
-        client_key = bytes(one ^ other for one, other in zip(signature, proof, strict=True))
+        client_key = bytes(byte ^ other for byte, other in zip(signature, proof, strict=True))
         if not hmac.compare_digest(hashlib.new(name, client_key).digest(), known.stored_key):
             raise SaslAuthenticationError(INVALID_CREDENTIALS)
         self.user = self._name

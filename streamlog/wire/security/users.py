@@ -79,10 +79,10 @@ class Users:
     def _find(self, name: str, mechanism: str = "") -> str | Salted | None:
         """Return a user's secret, preferring the given mechanism, or None if the user is unknown."""
         stored = self._stored()
-        for one in (mechanism, *HASHES) if stored else ():
-            found = stored.get((name, one))
+        for candidate in (mechanism, *HASHES) if stored else ():
+            found = stored.get((name, candidate))
             if found is not None:
-                return Salted(one, found.iterations, found.salt, found.stored_key, found.server_key)
+                return Salted(candidate, found.iterations, found.salt, found.stored_key, found.server_key)
         return self._secrets.get(name)
 
     def accepts(self, name: str, password: str) -> bool:

@@ -100,7 +100,7 @@ class ClientMemory:
         if self.used_bytes < self.bytes_max:
             resumed, self._waiting = self._waiting, {}
         else:
-            first = next((one for one in self._waiting if one.unfinished_bytes), None)
+            first = next((waiter for waiter in self._waiting if waiter.unfinished_bytes), None)
             if self._favoured is not None or first is None:
                 return
             del self._waiting[first]
@@ -113,7 +113,7 @@ class ClientMemory:
         before, self._seen = self._seen or {}, None
         if self.used_bytes < self.bytes_max:
             return
-        reading = [one for one in self._connections() if one.is_reading]
+        reading = [connection for connection in self._connections() if connection.is_reading]
         for connection in reading:
             used_us, unfinished_bytes = before.get(connection, (-1, 0))
             if connection.used_us == used_us and (
@@ -122,5 +122,5 @@ class ClientMemory:
                 connection.close(
                     f"its request stalled for {STALL_TIMEOUT_MS} ms while other connections were waiting for memory"
                 )
-        self._seen = {one: (one.used_us, one.unfinished_bytes) for one in reading}
+        self._seen = {connection: (connection.used_us, connection.unfinished_bytes) for connection in reading}
         self._reactor.later(STALL_TIMEOUT_MS, self._close_stalled)

@@ -129,11 +129,11 @@ class Throttle:
             kind, attribute = METRICS[quota]
             tags = {"user": user, "client-id": client_id}
             mbean = full_name(f"kafka.server:type={kind}", {tag: name for tag, name in tags.items() if name})
-            times = [time_ms for _, one in uses.values() for time_ms in one]
+            times = [time_ms for _, times_ms in uses.values() for time_ms in times_ms]
             yield mbean, {attribute: sum([rate for rate, _ in uses.values()]), "throttle-time": _mean(times)}
-            for broker_id, (rate, one) in uses.items() if has_several else ():
+            for broker_id, (rate, times_ms) in uses.items() if has_several else ():
                 name = full_name(mbean, {"broker": str(broker_id)})
-                yield name, {attribute: rate, "throttle-time": _mean(one)}
+                yield name, {attribute: rate, "throttle-time": _mean(times_ms)}
 
 
 def _mean(times_ms: list[int]) -> float:

@@ -118,7 +118,7 @@ def _of_time(statement: Statement, options: Mapping[str, Any], known: Declaratio
 def event_time_error(event_time: EventTime, columns: Mapping[str, SqlType]) -> str | None:
     """Return an error message if the timestamp column is not among `columns` or cannot hold a time."""
     name = event_time.column
-    type = next((type for one, type in columns.items() if one.upper() == name.upper()), None)
+    type = next((type for column, type in columns.items() if column.upper() == name.upper()), None)
     if type is None:
         return f"timestamp={name!r}: there is no such column; the columns are {', '.join(columns)}"
     if type.name not in _TIME_TYPES:

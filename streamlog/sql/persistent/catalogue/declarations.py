@@ -152,7 +152,7 @@ class Declaration(msgspec.Struct, frozen=True):
             return lambda given, count: [b"{}" if self.value_format == "JSON" else b""] * count
         if self.value_format == "KAFKA":
             (type,) = columns.values()
-            return lambda given, count: [stored(one, type, "KAFKA") for one in given[0]]
+            return lambda given, count: [stored(value, type, "KAFKA") for value in given[0]]
         if self.value_format == "DELIMITED":
             return delimited_encoder(columns, self.writes_numbers, self.delimiter)
         return json_encoder(columns, self.writes_numbers, self.is_wrapped)
@@ -229,11 +229,11 @@ def _in_key_order(
     by_position = {str(number): column for number, column in enumerate(keys.items(), 1)}
     if "key_order" not in options:
         return tuple(keys.items())
-    positions = [one.strip() for one in str(options["key_order"]).split(",")]
+    positions = [column.strip() for column in str(options["key_order"]).split(",")]
     if sorted(positions) != sorted(by_position):
         message = f"key_order must list the position of each key column once, from 1 to {len(keys)}"
         raise error_at(text, create.at, create.width, message)
-    return tuple(by_position[one] for one in positions)
+    return tuple(by_position[position] for position in positions)
 
 
 def _key_format(options: Mapping[str, Any], semantics: int) -> str:

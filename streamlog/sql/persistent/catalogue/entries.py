@@ -245,7 +245,7 @@ def type_text(type: SqlType, is_key: bool = False) -> str:
         return f"{type.name}<{'STRING, ' * (type.name == 'MAP')}{type_text(type.element)}>"
     if not type.fields:
         return str(type)
-    return f"STRUCT<{', '.join(f'{_field_name(name)} {type_text(one)}' for name, one in type.fields)}>"
+    return f"STRUCT<{', '.join(f'{_field_name(name)} {type_text(field_type)}' for name, field_type in type.fields)}>"
 
 
 def _field_name(name: str) -> str:
@@ -261,7 +261,9 @@ def _whole(type: SqlType, is_key: bool = False) -> SqlType:
     if type.name in ("ARRAY", "MAP"):
         return SqlType(type.name, _whole(type.element or UNKNOWN))
     if type.name == "STRUCT" and type.fields:
-        return SqlType(type.name, fields=tuple((name, _whole(one)) for name, one in type.fields))
+        return SqlType(
+            type.name, fields=tuple((name, _whole(field_type)) for name, field_type in type.fields)
+        )
     if type.name == "DECIMAL" and type.precision is None:
         return SqlType(ANY_DECIMAL)
     return UNKNOWN if type.name == "STRUCT" or (type.may_have_fractions and not is_key) else type

@@ -124,7 +124,9 @@ class KeyLayout(msgspec.Struct, frozen=True):
         else:
             rows = json_values(keys, is_exact)
             if self.format != "PLAIN":
-                rows = [[item(row, one) for one in self.names] if type(row) is dict else row for row in rows]
+                rows = [
+                    [item(row, name) for name in self.names] if type(row) is dict else row for row in rows
+                ]
         failed = [index for index, row in enumerate(rows) if type(row) is not list or len(row) != size]
         for index in failed:
             rows[index] = [None] * size

@@ -94,7 +94,7 @@ def _converted_column(column: Sequence[Any], as_numbers: bool) -> Sequence[Any]:
         strings = list(map(str, column))
         if "E" not in "".join(strings).upper():  # `str` uses an exponent for very large and small numbers.
             return strings
-    return [_converted(one, as_numbers) for one in column]
+    return [_converted(value, as_numbers) for value in column]
 
 
 def _may_be_infinite(column: Sequence[Any]) -> bool:
@@ -110,9 +110,9 @@ def _converted(value: Any, as_numbers: bool) -> Any:
     if isinstance(value, Decimal):
         return msgspec.Raw(text_of(value).encode()) if as_numbers and value.is_finite() else text_of(value)
     if isinstance(value, list):
-        return [_converted(one, as_numbers) for one in value]
+        return [_converted(item, as_numbers) for item in value]
     if isinstance(value, dict):
-        return {name: _converted(one, as_numbers) for name, one in value.items()}
+        return {name: _converted(item, as_numbers) for name, item in value.items()}
     if not as_numbers or not isinstance(value, (date, time)):
         return value
     if isinstance(value, time):

@@ -53,8 +53,8 @@ class SchemaRows:
             else [shape]
         )
         return len(shapes) == len(self._columns) and all(
-            one is not None and _holds(type_of_shape(one), type)
-            for one, type in zip(shapes, self._columns.values(), strict=True)
+            shape is not None and _holds(type_of_shape(shape), type)
+            for shape, type in zip(shapes, self._columns.values(), strict=True)
         )
 
     def _writer(self) -> Writer:
@@ -75,7 +75,7 @@ class SchemaRows:
             fields = [field for name in self._columns if (field := named(shape, name)) is not None]
             names, required = (
                 [field.name for field in fields],
-                {one.name for one in fields if not one.is_nullable},
+                {field.name for field in fields if not field.is_nullable},
             )
             if len(fields) < len(self._columns):
                 self._encode = lambda row: prefix + encode(row[0])
@@ -86,9 +86,9 @@ class SchemaRows:
                     prefix
                     + encode(
                         {
-                            name: one
-                            for name, one in zip(names, row, strict=True)
-                            if one is not None or name not in required
+                            name: value
+                            for name, value in zip(names, row, strict=True)
+                            if value is not None or name not in required
                         }
                     )
                 )
@@ -98,8 +98,8 @@ class SchemaRows:
         """Encode the columns of `count` rows. A single unwrapped NULL becomes a null key or value."""
         encode = self.prepare()
         columns = [
-            self._typed(name, type, one)
-            for (name, type), one in zip(self._columns.items(), given, strict=True)
+            self._typed(name, type, column)
+            for (name, type), column in zip(self._columns.items(), given, strict=True)
         ]
         rows = zip(*columns, strict=True) if columns else [()] * count
         try:
@@ -111,7 +111,9 @@ class SchemaRows:
 
     def _typed(self, name: str, type: SqlType, column: Sequence[Any]) -> Sequence[Any]:
         if type.name in ("INTEGER", "BIGINT"):  # A cast would truncate a fraction, which the schema rejects.
-            return [int(one) if isinstance(one, float) and one.is_integer() else one for one in column]
+            return [
+                int(value) if isinstance(value, float) and value.is_integer() else value for value in column
+            ]
         converted = conformed(column, type)
         for index in losses(column, converted, type):
             raise SerializationError(f"column {name} is {type}, and cannot hold {column[index]!r:.80}")
@@ -158,7 +160,9 @@ def _holds(field: SqlType, column: SqlType) -> bool:
     if [name for name, _ in field.fields] != [name for name, _ in column.fields]:
         return False
     pairs = zip(field.fields, column.fields, strict=True)
-    return field.name == column.name and all(_holds(one, other) for (_, one), (_, other) in pairs)
+    return field.name == column.name and all(
+        _holds(field_type, other) for (_, field_type), (_, other) in pairs
+    )
 
 
 def _only_field(record: dict[str, Any], name: str) -> Any:
@@ -168,7 +172,7 @@ def _only_field(record: dict[str, Any], name: str) -> Any:
 def _with_zone(value: Any) -> Any:
     """Mark timestamps as UTC, because JSON Schema's `date-time` requires a time zone."""
     if isinstance(value, dict):
-        return {name: _with_zone(one) for name, one in value.items()}
+        return {name: _with_zone(item) for name, item in value.items()}
     if isinstance(value, list):
         return list(map(_with_zone, value))
     return value.replace(tzinfo=timezone.utc) if isinstance(value, datetime) and not value.tzinfo else value

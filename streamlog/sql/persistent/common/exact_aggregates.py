@@ -89,11 +89,11 @@ class ExactFold(Aggregate):
                 counts[text_of(_value(text, self._types[0]))] += count
             return counts
         if isinstance(state, (list, tuple)):
-            return [_value(one, type) for one, type in zip(state, cycle(self._types), strict=False)]
+            return [_value(value, type) for value, type in zip(state, cycle(self._types), strict=False)]
         return _value(state, self._types[0])
 
 
-def _value(one: Any, type: SqlType) -> Any:
+def _value(value: Any, type: SqlType) -> Any:
     if type.name == "BYTES":
-        return from_json([one], type)[0]
-    return cast(one, type) if isinstance(one, str) and type.name != "STRING" else one
+        return from_json([value], type)[0]
+    return cast(value, type) if isinstance(value, str) and type.name != "STRING" else value

@@ -60,9 +60,9 @@ class ExplodedQuery(msgspec.Struct):
     ) -> tuple[list[list[Any]], list[int]]:
         """Return the exploded columns and the number of output rows for each input row."""
         lists = {
-            number: [_elements(value, self.cubes[id(one)]) for value in columns[number]]
-            for number, one in enumerate(expressions)
-            if self.is_one(one)
+            number: [_elements(value, self.cubes[id(expression)]) for value in columns[number]]
+            for number, expression in enumerate(expressions)
+            if self.is_one(expression)
         }
         sizes = [max(len(some[row]) for some in lists.values()) for row in range(count)]
         made = []
@@ -87,15 +87,15 @@ def exploded(text: str, query: syntax.Query) -> ExplodedQuery:
     Raises:
         SqlError: A call does not have exactly one argument, is nested in another, or is not in the SELECT list.
     """
-    calls = [part for one in query.select for part in parts_of(one) if _is_call(part)]
+    calls = [part for selected in query.select for part in parts_of(selected) if _is_call(part)]
     for call in calls:
         if len(call.arguments) != 1:
             raise error_at(text, call.at, call.width, f"{call.name} takes one argument, an array")
     cubes: dict[int, bool] = {}
     select = []
-    for number, one in enumerate(query.select, 1):
-        if any(map(_is_call, parts_of(one))):
-            item = one.expression
+    for number, selected in enumerate(query.select, 1):
+        if any(map(_is_call, parts_of(selected))):
+            item = selected.expression
             if isinstance(item, syntax.Field) and item.name == "*":
                 message = f"->* cannot be applied to EXPLODE; name the fields, or {_HINT}"
                 raise error_at(text, item.at, item.width, message)
@@ -105,8 +105,10 @@ def exploded(text: str, query: syntax.Query) -> ExplodedQuery:
                     raise error_at(text, part.at, part.width, message)
             array = item.arguments[0] if _is_call(item) else _for_each(item, calls)
             cubes[id(array)] = _is_call(item) and item.name == "CUBE_EXPLODE"
-            one = syntax.Selected(array, one.alias or name_of(item, number), at=one.at, width=one.width)
-        select.append(one)
+            selected = syntax.Selected(
+                array, selected.alias or name_of(item, number), at=selected.at, width=selected.width
+            )
+        select.append(selected)
     made = msgspec.structs.replace(query, select=tuple(select))
     for part in own_parts_of(made):
         if _is_call(part):

@@ -92,10 +92,10 @@ class GroupStates:
         if not counts:
             parts["n"] = count()  # The group must exist even if all its values are NULL.
         self._names = list(parts)
-        one = parts.popitem()[1] if len(parts) == 1 else None
+        single = parts.popitem()[1] if len(parts) == 1 else None
         has_sessions = window is not None and window.kind == "SESSION"
         self.aggregates = Aggregates(
-            one, parts, is_table=is_table, allows_members=not has_sessions, emits_states=True
+            single, parts, is_table=is_table, allows_members=not has_sessions, emits_states=True
         )
 
     def _argument(self, expression: syntax.Expression) -> StreamExpression:
@@ -118,13 +118,13 @@ class GroupStates:
         """Whether the state is new enough to hold values of any type."""
 
         def compute(rows: list[Any]) -> list[Any]:
-            columns = [one.compute(rows) for one in given]
+            columns = [argument.compute(rows) for argument in given]
             if takes_numbers:
                 columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
             elif about.compares:  # Undeclared columns may hold values of other types.
                 columns[0] = list(conformed(columns[0], types[0]))
             if about.name == "STRING_AGG":
-                columns = [[None if one is None else text_of(one) for one in columns[0]]]
+                columns = [[None if value is None else text_of(value) for value in columns[0]]]
             elif not is_exact and not has_own_state:
                 columns = [storable(column) for column in columns]
             if len(columns) == 1:
@@ -168,7 +168,7 @@ class GroupStates:
             type = DECIMAL if is_decimal_average(fold) else fold.type
             column = read_back(results[f"a{number}"], type)
             if fold.about.of_nothing is not None and has_none(column):
-                column = [fold.about.of_nothing if one is None else one for one in column]
+                column = [fold.about.of_nothing if value is None else value for value in column]
             found[f"aggregate {number}"] = column
         return found
 

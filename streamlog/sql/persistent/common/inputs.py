@@ -94,7 +94,7 @@ def side_of(
     )
     if event_time is None and needs_time and not is_table and source.semantics != FIRST_SEMANTICS:
         # The windows of a pull query use whichever column is called rowtime.
-        event_time = next((EventTime(one) for one in known.order if one.lower() == "rowtime"), None)
+        event_time = next((EventTime(column) for column in known.order if column.lower() == "rowtime"), None)
     key = known.key_column
     type = UNKNOWN if key is None else source.columns.get(key, UNKNOWN)
     return QuerySource(

@@ -38,15 +38,15 @@ def serialized(
     rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Sequence[Any]
 ) -> StreamExpression:
     """Return an expression that computes the value columns of the target and serializes them. None stays None."""
-    computes, encode = [rows.compute(one) for one in columns], target.encoder()
+    computes, encode = [rows.compute(column) for column in columns], target.encoder()
 
     def select(some: list[Any]) -> list[Any]:
         found = encode([compute(some) for compute in computes], len(some))
         if has_none(some):
-            return [None if row is None else one for row, one in zip(some, found, strict=True)]
+            return [None if row is None else value for row, value in zip(some, found, strict=True)]
         return found
 
-    return StreamExpression(", ".join(written(one, parameters) for one in columns), select)
+    return StreamExpression(", ".join(written(column, parameters) for column in columns), select)
 
 
 def encoded_key(
@@ -54,8 +54,8 @@ def encoded_key(
 ) -> StreamExpression:
     """Return an expression that computes keys in the target's key format."""
     computes, text = (
-        [rows.compute(one) for one in columns],
-        ", ".join(written(one, parameters) for one in columns),
+        [rows.compute(column) for column in columns],
+        ", ".join(written(column, parameters) for column in columns),
     )
     return StreamExpression(text, lambda some: target.keys.write([compute(some) for compute in computes]))
 

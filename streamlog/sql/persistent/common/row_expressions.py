@@ -122,8 +122,8 @@ class RowExpressions:
             is_of_join: Whether this is a join key. If any part is NULL, so is the key, and it matches
                 nothing.
         """
-        computes = [self._part_of_key(one) for one in expressions]
-        text = ", ".join(written(one, self._parameters) for one in expressions)
+        computes = [self._part_of_key(expression) for expression in expressions]
+        text = ", ".join(written(expression, self._parameters) for expression in expressions)
         if len(computes) == 1:
             if is_of_join and self._expressions.check(expressions[0]).type.name == "BYTES":
                 return StreamExpression(
@@ -142,7 +142,7 @@ class RowExpressions:
         if self._semantics == FIRST_SEMANTICS or self._expressions.check(expression).type.name != "DOUBLE":
             return compute
         # -0.0 equals 0.0, but would be a different key.
-        return lambda rows: [one + 0.0 if type(one) is float else one for one in compute(rows)]
+        return lambda rows: [value + 0.0 if type(value) is float else value for value in compute(rows)]
 
     def _storable(self, expression: syntax.Expression) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
@@ -201,7 +201,7 @@ class RowExpressions:
 
 def _finite(column: list[Any]) -> list[Any]:
     """Replace NaN and infinity with strings, because JSON would write them all as null."""
-    return [text_of(one) if type(one) is float and not isfinite(one) else one for one in column]
+    return [text_of(value) if type(value) is float and not isfinite(value) else value for value in column]
 
 
 def _fitted(column: list[Any], to: SqlType) -> list[Any]:
@@ -211,10 +211,10 @@ def _fitted(column: list[Any], to: SqlType) -> list[Any]:
     """
     if to.name in (*_PLAIN, "DOUBLE") and {_PYTHON[to.name], type(None)}.issuperset(types_in(column)):
         return column
-    same = [unified(one) for one in storable(column)]
+    same = [unified(value) for value in storable(column)]
     if to.name not in _PYTHON:
         return same
-    return [one if key is None else key for one, key in zip(same, identifying(same, to), strict=True)]
+    return [value if key is None else key for value, key in zip(same, identifying(same, to), strict=True)]
 
 
 def _reader(field: str) -> Compute:
@@ -242,7 +242,7 @@ def is_true(condition: StreamExpression) -> StreamExpression:
     compute = condition.compute
 
     def only_true(rows: list[Any]) -> list[Any]:
-        mask = [one is True for one in compute(rows)]
+        mask = [value is True for value in compute(rows)]
         provenance.keep(mask)
         return mask
 

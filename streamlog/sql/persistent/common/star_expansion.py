@@ -16,22 +16,22 @@ Expansions = dict[tuple[int, int], str]
 def expansions_of(plan: Plan, table: QueryInput) -> Expansions:
     """Return the expansions of `*`, `source.*` and `struct->*` in the select list of one query."""
     text, query, found = plan.text, plan.query, Expansions()
-    for one in query.select:
-        expression = one.expression
-        if isinstance(expression, syntax.Star) and one.at != query.at:  # The parser adds one around a UNION.
+    for item in query.select:
+        expression = item.expression
+        if isinstance(expression, syntax.Star) and item.at != query.at:  # The parser adds one around a UNION.
             wanted = expression.source
             names = [
                 f"{quoted(str(source))}.{quoted(name)}" if query.joins else quoted(name)
                 for source, name in map(plan.rows.named.__getitem__, table.shown)
                 if wanted is None or wanted.upper() == str(source).upper()
             ]
-            found[one.at, text.index("*", one.at) + 1] = ", ".join(names)
+            found[item.at, text.index("*", item.at) + 1] = ", ".join(names)
         elif isinstance(expression, syntax.Field) and expression.name == "*":
             if any(isinstance(part, syntax.Parameter) for part in parts_of(expression)):
                 continue  # Copies would change the numbers of the placeholders.
             fields = plan.rows.check(expression.operand).type.fields
-            names = [f"{text[one.at : expression.at]}->{quoted(name)}" for name, _ in fields]
-            found[one.at, text.index("*", expression.at) + 1] = ", ".join(names)
+            names = [f"{text[item.at : expression.at]}->{quoted(name)}" for name, _ in fields]
+            found[item.at, text.index("*", expression.at) + 1] = ", ".join(names)
     return found
 
 

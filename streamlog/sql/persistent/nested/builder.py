@@ -103,15 +103,18 @@ class FlowBuilder:
             used = names_in(*(relation.values[name] for name in names))
         elif isinstance(relation, Group):
             arguments = [
-                one for name, fold in relation.folds.items() if name in names for one in fold.arguments
+                argument
+                for name, fold in relation.folds.items()
+                if name in names
+                for argument in fold.arguments
             ]
             used = names_in(*relation.keys.values(), *arguments)
             if key in self.windowed:
                 inputs = inputs[0].inputs
         elif isinstance(relation, Over):
             used = names | names_in(*_calls(relation, names).values())
-        for one in inputs:
-            self._require(one, used.intersection(one.columns))
+        for child in inputs:
+            self._require(child, used.intersection(child.columns))
 
     # -- flows -------------------------------------------------------------------------------------------
 
@@ -154,7 +157,9 @@ class FlowBuilder:
             node = node.parents[0]
         assert isinstance(node, SourceNode)
         node.drives_time = True
-        grace_ms = next(one for one in (self._grace_ms, side.grace_ms, GRACE_MS) if one is not None)
+        grace_ms = next(
+            candidate for candidate in (self._grace_ms, side.grace_ms, GRACE_MS) if candidate is not None
+        )
         return replace(flow, times=dict.fromkeys(scan.times, (0, 0)), grace_ms=grace_ms)
 
     def _filter(self, relation: Filter, names: set[str]) -> RowFlow:
@@ -277,7 +282,7 @@ def _with_times_of(result: RowFlow, flow: RowFlow, keys: Sequence[syntax.Express
     """Describe the event time of rows that keep their timestamps, or change along with others with the same keys."""
     times, bounds = flow.times, flow.bounds
     if result.is_table:
-        bounds = bounds.intersection(one.name for one in keys if isinstance(one, syntax.Name))
+        bounds = bounds.intersection(key.name for key in keys if isinstance(key, syntax.Name))
         times = {name: times[name] for name in bounds}
     return replace(
         result, times=times, grace_ms=flow.grace_ms, bounds=bounds, has_missing_times=flow.has_missing_times
@@ -290,7 +295,7 @@ def _with_final_times(
     """Describe the event time of rows that have the last timestamp of their window, and appear when it closes."""
     assert known is not None
     low, high = known
-    times = {name: (one - (high - low), other) for name, (one, other) in flow.times.items()}
+    times = {name: (first - (high - low), other) for name, (first, other) in flow.times.items()}
     if isinstance(bound, syntax.Name):
         times[bound.name] = low, low
     return replace(

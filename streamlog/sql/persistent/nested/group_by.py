@@ -50,13 +50,13 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
     def is_unsure(some: Sequence[syntax.Expression]) -> bool:
         return not flow.shape.unsure.isdisjoint(expressions.used(some))
 
-    types = [expressions.check(one).type for one in spec.keys]
+    types = [expressions.check(key).type for key in spec.keys]
     stored = {
-        number: rows.key([one])
-        for number, one in enumerate(spec.keys)
-        if types[number].name not in IN_KEYS or is_unsure([one])
+        number: rows.key([key])
+        for number, key in enumerate(spec.keys)
+        if types[number].name not in IN_KEYS or is_unsure([key])
     }
-    folds = [(fold, [expressions.check(one).type for one in fold.arguments]) for fold in spec.folds]
+    folds = [(fold, [expressions.check(argument).type for argument in fold.arguments]) for fold in spec.folds]
     states = GroupStates(
         rows, types, folds, spec.window, stored=stored, is_table=flow.is_table, is_standard=True
     )
@@ -76,7 +76,7 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
     )
     is_final = step.is_final and spec.window is not None
     node = final(program, table.node, windows, at_end=True) if is_final and windows else table.node
-    unsure = [f"group {number}" for number, one in enumerate(spec.keys) if is_unsure([one])]
+    unsure = [f"group {number}" for number, key in enumerate(spec.keys) if is_unsure([key])]
     unsure += [
         f"aggregate {number}"
         for number, fold in enumerate(spec.folds)
@@ -109,10 +109,10 @@ def _key(
         return StreamExpression("'all'", lambda some: ["all"] * len(some))
     # In a list, dates and times are encoded like their strings, so converting them can wait until then.
     parts = [
-        rows.compute(one)
+        rows.compute(key)
         if are_plain and len(keys) > 1 and type.name in TEMPORAL
-        else rows.key([one]).compute
-        for one, type in zip(keys, types, strict=True)
+        else rows.key([key]).compute
+        for key, type in zip(keys, types, strict=True)
     ]
 
     def compute(some: list[Any]) -> list[Any]:
@@ -121,7 +121,7 @@ def _key(
         )
         if not are_plain:
             column = written_keys(column)
-        return [NULL_KEY if one is None else one for one in column] if has_none(column) else column
+        return [NULL_KEY if value is None else value for value in column] if has_none(column) else column
 
     return StreamExpression(repr(rows.key(keys)), compute)
 
@@ -129,7 +129,7 @@ def _key(
 def _spread(flow: RowFlow, spec: GroupSpec) -> tuple[frozenset[str], ...] | None:
     """Return the input's partitioning in terms of the result columns, or None if the rows must be moved."""
     names = {
-        one.name: f"group {number}" for number, one in enumerate(spec.keys) if isinstance(one, syntax.Name)
+        key.name: f"group {number}" for number, key in enumerate(spec.keys) if isinstance(key, syntax.Name)
     }
     if flow.spread is None or not flow.is_spread_by(names):
         return None
@@ -158,7 +158,7 @@ def _windows(
         times = time.compute(some)
         distinct = list(set(times))
         pairs = zip(distinct, milliseconds(distinct), strict=True)
-        start_of = {one: _NEVER_MS if time_ms is None else time_ms - ahead_ms for one, time_ms in pairs}
+        start_of = {key: _NEVER_MS if time_ms is None else time_ms - ahead_ms for key, time_ms in pairs}
         return list(map(start_of.__getitem__, times))
 
     windows = TimeWindows(1, 1, max(0, ahead_ms + until.offset_ms + until.grace_ms), 0)
@@ -200,7 +200,7 @@ class _Results:
         found = self._states.key_columns([key.removeprefix(NULL_KEY) for key in keys], names)
         if "group 0" in found:
             found["group 0"] = [
-                None if null else one for null, one in zip(is_null, found["group 0"], strict=True)
+                None if null else value for null, value in zip(is_null, found["group 0"], strict=True)
             ]
         return found
 

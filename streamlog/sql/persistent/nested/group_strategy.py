@@ -25,7 +25,7 @@ from streamlog.sql.persistent.nested.time_ranges import closing, range_of
 
 def _bounds(relation: Group) -> dict[str, str]:
     """Map the keys that are bounds of the input's windows to the names of those bounds."""
-    keys = {name: one.name for name, one in relation.keys.items() if isinstance(one, syntax.Name)}
+    keys = {name: key.name for name, key in relation.keys.items() if isinstance(key, syntax.Name)}
     return {name: key.removeprefix(WINDOW) for name, key in keys.items() if key in WINDOW_TYPES}
 
 
@@ -34,8 +34,8 @@ def windows_of(relation: Group) -> Windows | None:
     windows, bounds = relation.inputs[0], _bounds(relation)
     if not isinstance(windows, Windows) or not bounds:
         return None
-    keys = [one for name, one in relation.keys.items() if name not in bounds]
-    arguments = [one for fold in relation.folds.values() for one in fold.arguments]
+    keys = [key for name, key in relation.keys.items() if name not in bounds]
+    arguments = [argument for fold in relation.folds.values() for argument in fold.arguments]
     if not names_in(*keys, *arguments).isdisjoint(WINDOW_TYPES):
         return None
     is_same = set(map(shape, keys)) == set(map(shape, windows.partition_by))
@@ -54,7 +54,7 @@ def grouped(step: StepContext, relation: Group, flow: RowFlow, names: Collection
         window, until = syntax.Window("TUMBLING", 1, grace_ms=flow.grace_ms), None
     spec = GroupSpec(node=relation.node, keys=(), folds=(), columns={}, window=window, until=until)
     result = _aggregated(step, relation, flow, spec, {}, names)
-    keys = {name: one.name for name, one in relation.keys.items() if isinstance(one, syntax.Name)}
+    keys = {name: key.name for name, key in relation.keys.items() if isinstance(key, syntax.Name)}
     times = {name: flow.times[key] for name, key in keys.items() if key in flow.bounds}
     return replace(
         result, times=times, bounds=frozenset(times), grace_ms=flow.grace_ms if result.is_table else 0
@@ -108,6 +108,6 @@ def _aggregated(
         folds=tuple(relation.folds[name] for name in folds),
         columns=columns,
     )
-    copies |= {name: one.name for name, one in bounds.items() if isinstance(one, syntax.Name)}
+    copies |= {name: bound.name for name, bound in bounds.items() if isinstance(bound, syntax.Name)}
     wanted = {name: type for name, type in relation.columns.items() if name in names}
     return project(step, group(step, flow, spec), wanted, values, copies, {})

@@ -53,14 +53,18 @@ def joined(
         raise mismatched[0]
     if table is not None:
         equalities = _key_of(step, clause, kind, table, right, equalities)
-    rest = [one for one in relation.conditions if not any(one is equality[0] for equality in equalities)]
+    rest = [
+        condition
+        for condition in relation.conditions
+        if not any(condition is equality[0] for equality in equalities)
+    ]
     times = JoinTimes(relation.conditions, (left, right), scope)
     grace_ms = max(left.grace_ms, right.grace_ms) if clause.grace_ms is None else clause.grace_ms
     spec = JoinSpec(
         node=clause,
         kind=kind,
-        left_keys=tuple(one for _, one, _ in equalities),
-        right_keys=tuple(one for _, _, one in equalities),
+        left_keys=tuple(left_key for _, left_key, _ in equalities),
+        right_keys=tuple(right_key for _, _, right_key in equalities),
         condition=conjunction(rest),
         columns=[name for name in relation.columns if name in names],
         is_lookup=table is not None,
@@ -84,20 +88,20 @@ def _equalities(
     """Return the conditions that can be join keys, and an error for each that cannot because of its types."""
     found: list[_Equality] = []
     mismatched = []
-    for one in conditions:
-        if not isinstance(one, syntax.Binary) or one.operator != "=":
+    for condition in conditions:
+        if not isinstance(condition, syntax.Binary) or condition.operator != "=":
             continue
-        for first, second in ((one.left, one.right), (one.right, one.left)):
+        for first, second in ((condition.left, condition.right), (condition.right, condition.left)):
             own, other = names_in(first), names_in(second)
             if own and other and own <= left.shape.columns.keys() and other <= right.shape.columns.keys():
                 types = scope.check(first).type, scope.check(second).type
                 kinds = {"BIGINT" if type.name == "INTEGER" else type.name for type in types}
                 is_text = "STRING" in kinds and any(type.is_from_text for type in types)
                 if types[0].scale == types[1].scale if len(kinds) == 1 else ANY in kinds or is_text:
-                    found.append((one, first, second))
+                    found.append((condition, first, second))
                 else:  # The keys 7.5 and 7.50 differ, and so do 7 and 7.0.
                     mismatched.append(
-                        step.error(one, f"cannot join {types[0]} with {types[1]}; CAST one of them")
+                        step.error(condition, f"cannot join {types[0]} with {types[1]}; CAST one of them")
                     )
     return found, mismatched
 
@@ -111,7 +115,9 @@ def _key_of(
     equalities: Sequence[_Equality],
 ) -> list[_Equality]:
     """Return the equality for each column of the key of a table that a stream looks rows up in."""
-    by_column = {one[2].name: one for one in equalities if isinstance(one[2], syntax.Name)}
+    by_column = {
+        equality[2].name: equality for equality in equalities if isinstance(equality[2], syntax.Name)
+    }
     hint = (
         f". To update the result whenever the table changes, join (SELECT * FROM {table.side.name}) instead"
     )
@@ -148,7 +154,9 @@ def _with_times(result: RowFlow, left: RowFlow, right: RowFlow, spec: JoinSpec) 
     for first, second in zip(spec.left_keys, spec.right_keys, strict=True):
         if isinstance(first, syntax.Name) and isinstance(second, syntax.Name):
             ranges = [
-                one for one in (left.times.get(first.name), right.times.get(second.name)) if one is not None
+                time_range
+                for time_range in (left.times.get(first.name), right.times.get(second.name))
+                if time_range is not None
             ]
             if len(ranges) == 2:
                 hull = min(low for low, _ in ranges), max(high for _, high in ranges)

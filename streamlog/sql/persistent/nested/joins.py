@@ -136,7 +136,7 @@ def _by_key(
 
 def _spread(spec: JoinSpec) -> tuple[frozenset[str], ...] | None:
     parts = [
-        frozenset(one.name for one in pair if isinstance(one, syntax.Name))
+        frozenset(operand.name for operand in pair if isinstance(operand, syntax.Name))
         for pair in zip(spec.left_keys, spec.right_keys, strict=True)
     ]
     return tuple(parts) if all(parts) else None
@@ -163,13 +163,13 @@ def _condition(step: StepContext, flows: Sequence[RowFlow], condition: syntax.Ex
     shape = _shape(flows, step.expressions(*(flow.shape for flow in flows)).used([condition]))
     merged, compute = _pair_loop(flows, shape), step.rows(shape).compute(condition)
     return _pairwise(
-        written(condition, step.parameters), lambda *rows: [one is True for one in compute(merged(*rows))]
+        written(condition, step.parameters), lambda *rows: [value is True for value in compute(merged(*rows))]
     )
 
 
 def _pairwise(name: str, loop: Any) -> ValueJoiner:
-    def one(left: Any, right: Any) -> Any:
+    def join_pair(left: Any, right: Any) -> Any:
         return loop([left], [right])[0]
 
-    one.__name__ = name
-    return ValueJoiner(one, loop)
+    join_pair.__name__ = name
+    return ValueJoiner(join_pair, loop)

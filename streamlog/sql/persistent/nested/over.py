@@ -55,7 +55,7 @@ def over(
         }
     functions = SqlOverFunctions(step, flow.shape, calls, columns)
     rows, lifetime = partitioned(step, flow, first.partition_by), lifetime_of(step, flow, until)
-    is_causal = all(one.is_causal for one in functions.all)
+    is_causal = all(function.is_causal for function in functions.all)
     if is_by_arrival and not is_causal:
         message = (
             "a window function that is ordered by processing time cannot use later rows; order by event time"
@@ -63,9 +63,9 @@ def over(
         raise step.error(first, message)
     is_stream = is_causal and (is_by_arrival or is_in_time_order(flow, first.order_by))
     if is_stream and not is_by_arrival:
-        waits_for_ties = len(first.order_by) > 1 or any(one.uses_peers for one in functions.all)
+        waits_for_ties = len(first.order_by) > 1 or any(function.uses_peers for function in functions.all)
         rows = in_time_order(rows, f"{step.name}-waiting", sorting_grace_ms(flow), waits_for_ties)
-        spans = [one.span_ms for one in functions.all if one.span_ms is not None]
+        spans = [function.span_ms for function in functions.all if function.span_ms is not None]
         if len(spans) == len(functions.all):
             lifetime = lifetime._replace(keep_ms=max(spans))
     detail = ", ".join(written(call, step.parameters) for call in calls.values())
@@ -92,7 +92,8 @@ class SqlOverFunctions:
         )
         self.order = order_of(step, shape, order_by)
         before, after = (
-            None if None in one else max(one) for one in zip(*(one.reach for one in self.all), strict=True)
+            None if None in reaches else max(reaches)
+            for reaches in zip(*(function.reach for function in self.all), strict=True)
         )
         self.reach = before, after
         self._types = [None if name in unsure else type for name, type in types.items()]
@@ -115,15 +116,15 @@ class SqlOverFunctions:
             return []
         rows = list(chain.from_iterable(part.rows for part in parts))
         wanted = list(chain.from_iterable(part.rows[part.first : part.last] for part in parts))
-        arguments = [one.arguments(rows) for one in self.all]
-        keys = self.order.keys(rows) if any(one.uses_peers for one in self.all) else None
+        arguments = [function.arguments(rows) for function in self.all]
+        keys = self.order.keys(rows) if any(function.uses_peers for function in self.all) else None
         positions = [] if self._positions is None else self._positions(rows)
         columns: list[list[Any]] = [[] for _ in self.all]
         for part, end in zip(parts, accumulate(len(part.rows) for part in parts), strict=True):
             own = slice(end - len(part.rows), end)
             peers = list(range(len(part.rows))) if keys is None else _peers(keys[own])
             views = [
-                window_functions.WindowPartition([one[own] for one in some], peers, positions[own])
+                window_functions.WindowPartition([column[own] for column in some], peers, positions[own])
                 for some in arguments
             ]
             summaries = part.summary or [None] * len(views)
@@ -139,7 +140,9 @@ class SqlOverFunctions:
                 ]
                 part.rows = part.rows[needed:]
         pairs = zip(columns, self._types, strict=True)
-        return self._build(wanted, *(one if type is None else conformed(one, type) for one, type in pairs))
+        return self._build(
+            wanted, *(column if type is None else conformed(column, type) for column, type in pairs)
+        )
 
 
 def _peers(keys: list[Any]) -> list[int]:

@@ -40,8 +40,8 @@ class OverFunction:
 
     def __init__(self, step: StepContext, shape: RowSchema, call: syntax.Over) -> None:
         self._call = call
-        given = [one for one in call.arguments if not isinstance(one, syntax.Star)]
-        self._computes = [step.rows(shape).compute(one) for one in given]
+        given = [argument for argument in call.arguments if not isinstance(argument, syntax.Star)]
+        self._computes = [step.rows(shape).compute(argument) for argument in given]
         self.reach: tuple[int | None, int | None] = None, None
         self.is_causal = call.name in ("ROW_NUMBER", "RANK", "DENSE_RANK")
         self.uses_peers = call.name in ("RANK", "DENSE_RANK", "PERCENT_RANK")
@@ -132,12 +132,12 @@ class FrameFunction(OverFunction):
         call, scope = self._call, step.expressions(shape)
         about = AGGREGATES[call.name] if self._computes else COUNT_ROWS
         constants = []
-        for one in call.arguments[about.columns :] if self._computes else ():
-            constants.append(scope.constant(one))
+        for literal in call.arguments[about.columns :] if self._computes else ():
+            constants.append(scope.constant(literal))
             if not about.constant(constants[-1]):
-                raise step.error(one, f"this argument of {call.name} must be {about.example}")
+                raise step.error(literal, f"this argument of {call.name} must be {about.example}")
         del self._computes[about.columns :]
-        self._types = [scope.check(one).sure_type for one in call.arguments[: about.columns]]
+        self._types = [scope.check(argument).sure_type for argument in call.arguments[: about.columns]]
         self._about = about = about.for_call(self._types, constants)
         self._of_nothing = about.of_nothing
         return about.make(col if self._computes else None, *constants)
@@ -145,7 +145,7 @@ class FrameFunction(OverFunction):
     def arguments(self, rows: list[Any]) -> list[list[Any]]:
         columns = super().arguments(rows)
         if self._about.takes_numbers:
-            columns = [numbers_only(one, type) for one, type in zip(columns, self._types, strict=True)]
+            columns = [numbers_only(column, type) for column, type in zip(columns, self._types, strict=True)]
         elif self._about.compares:  # Undeclared columns may hold values of other types.
             columns[0] = list(conformed(columns[0], self._types[0]))
         if len(columns) > 1:
@@ -196,9 +196,9 @@ class FrameFunction(OverFunction):
             if start > pivot:
                 pivot, covered, rest = end, end, None
                 earlier = reversed(singles[start:end])
-                tails = [None, *accumulate(earlier, lambda tail, one: self._merged(one, tail))]
-            for one in singles[covered:end]:
-                rest = self._merged(rest, one)
+                tails = [None, *accumulate(earlier, lambda tail, single: self._merged(single, tail))]
+            for single in singles[covered:end]:
+                rest = self._merged(rest, single)
             covered = end
             states.append(self._merged(tails[pivot - start], rest))
         return states

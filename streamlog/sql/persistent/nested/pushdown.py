@@ -51,11 +51,13 @@ class Pushdown:
         if isinstance(relation, Over):
             relation, conditions = self._limited(relation, conditions)
         copies, below, above = _unchanged_columns(relation), [], []
-        for one in conditions:
-            moved = self._moved(one, copies, relation.inputs[0]) if relation.inputs else None
-            above += [one] * (moved is None)
+        for condition in conditions:
+            moved = self._moved(condition, copies, relation.inputs[0]) if relation.inputs else None
+            above += [condition] * (moved is None)
             below += [] if moved is None else [moved]
-        return filtered(replace(relation, inputs=tuple(self(one, below) for one in relation.inputs)), above)
+        return filtered(
+            replace(relation, inputs=tuple(self(child, below) for child in relation.inputs)), above
+        )
 
     def _moved(self, condition: syntax.Expression, copies: Mapping[str, str], to: Relation) -> Any:
         """Return a condition in terms of an input's columns, or None if it cannot be applied there."""
@@ -77,8 +79,8 @@ class Pushdown:
         def move(some: Conditions, may_move: Callable[[int], bool]) -> list[syntax.Expression]:
             """Move conditions to the inputs that allow it, and return the others."""
             rest: list[syntax.Expression] = []
-            for one in some:
-                names = names_in(one)
+            for condition in some:
+                names = names_in(condition)
                 sides = [
                     side
                     for side, relation in enumerate(join.inputs)
@@ -87,15 +89,15 @@ class Pushdown:
                     and may_move(side)
                     and join.tables[side] is None
                 ]
-                (below[sides[0]] if sides and not volatile_call(one) else rest).append(one)
+                (below[sides[0]] if sides and not volatile_call(condition) else rest).append(condition)
             return rest
 
         # A row that fails ON is still in the result if its side is preserved.
         own = move(join.conditions, lambda side: not is_padded[1 - side])
         above = move(conditions, lambda side: not is_padded[side])
         if kind == "INNER":
-            own += [one for one in above if not volatile_call(one)]
-            above = [one for one in above if volatile_call(one)]
+            own += [condition for condition in above if not volatile_call(condition)]
+            above = [condition for condition in above if volatile_call(condition)]
         inputs = tuple(map(self, join.inputs, below))
         return filtered(replace(join, inputs=inputs, conditions=tuple(own)), above)
 
@@ -105,11 +107,11 @@ class Pushdown:
         if call.name not in RANKS:
             return over, conditions
         constant = ExpressionEvaluator(self._text, {}, self._parameters).constant
-        found = [(one, *_upper_limit(one, name, constant)) for one in conditions]
+        found = [(condition, *_upper_limit(condition, name, constant)) for condition in conditions]
         limits = [limit for _, limit, _ in found if limit is not None]
         if not limits:
             return over, conditions
-        rest = [one for one, limit, is_all in found if limit is None or limit < 1 or not is_all]
+        rest = [condition for condition, limit, is_all in found if limit is None or limit < 1 or not is_all]
         return replace(over, limit=max(1, min(limits))), rest
 
 
@@ -122,12 +124,16 @@ def _unchanged_columns(relation: Relation) -> Mapping[str, str]:
     if isinstance(
         relation, Group
     ):  # A condition between Windows and Group would keep them from being combined.
-        keys = {name: one.name for name, one in relation.keys.items() if isinstance(one, syntax.Name)}
+        keys = {name: key.name for name, key in relation.keys.items() if isinstance(key, syntax.Name)}
         return {name: key for name, key in keys.items() if key not in WINDOW_TYPES}
     if isinstance(relation, Windows) and relation.window.kind != "SESSION":
         return {name: name for name in relation.inputs[0].columns if name not in WINDOW_TYPES}
     if isinstance(relation, (Over, Windows)):
-        return {one.name: one.name for one in relation.partition_by if isinstance(one, syntax.Name)}
+        return {
+            expression.name: expression.name
+            for expression in relation.partition_by
+            if isinstance(expression, syntax.Name)
+        }
     return {}
 
 
@@ -141,7 +147,7 @@ def _upper_limit(
 
     def numbers(*nodes: syntax.Expression) -> list[float]:
         values = list(map(constant, nodes))
-        return values if all(type(one) in (int, float) and abs(one) < 2**63 for one in values) else []
+        return values if all(type(value) in (int, float) and abs(value) < 2**63 for value in values) else []
 
     if isinstance(condition, syntax.Binary) and condition.operator in MIRRORED:
         sign, left, right = condition.operator, condition.left, condition.right

@@ -87,7 +87,7 @@ class NestedQuery:
         self.columns: dict[str, SqlType] = {name: top.columns[rows.names[name]] for name in self.names}
         self._values = {name: top.values[rows.names[name]] for name in self.names}
         self._used = names_in(*self._values.values(), *self._partition_by)
-        sources = [one.side.source for one in relations_in(top) if isinstance(one, Scan)]
+        sources = [relation.side.source for relation in relations_in(top) if isinstance(relation, Scan)]
         self.topics = list(dict.fromkeys(source.name for source in sources))
         self.partitions = max(source.partitions for source in sources)
         self.found: dict[str, str | dict[str, str]] = {}
@@ -106,7 +106,7 @@ class NestedQuery:
     def _key_columns(self, flow: RowFlow) -> list[str]:
         keys = [*map(syntax.Name, flow.key_columns)] if flow.is_table else self._partition_by
         by_shape = {shape(value): name for name, value in reversed(self._values.items())}
-        names = [by_shape.get(shape(one), "") for one in keys]
+        names = [by_shape.get(shape(key), "") for key in keys]
         return names if all(names) and len(set(names)) == len(names) else []
 
     @property

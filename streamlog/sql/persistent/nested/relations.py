@@ -160,7 +160,10 @@ class Group(Relation, eq=False):
 
     @property
     def expressions(self) -> Sequence[syntax.Expression]:
-        return [*self.keys.values(), *(one for fold in self.folds.values() for one in fold.arguments)]
+        return [
+            *self.keys.values(),
+            *(argument for fold in self.folds.values() for argument in fold.arguments),
+        ]
 
     @property
     def details(self) -> Any:
@@ -214,7 +217,7 @@ def signature(relation: Relation, known: dict[int, Any]) -> Any:
         return syntax.Literal(("column", node.name)) if isinstance(node, syntax.Name) else None
 
     expressions = shape(changed(tuple(relation.expressions), exactly))
-    inputs = [signature(one, known) for one in relation.inputs]
+    inputs = [signature(child, known) for child in relation.inputs]
     known[id(relation)] = type(relation).__name__, relation.details, expressions, *inputs
     return known[id(relation)]
 
@@ -222,8 +225,8 @@ def signature(relation: Relation, known: dict[int, Any]) -> Any:
 def relations_in(relation: Relation) -> Iterator[Relation]:
     """Yield a relation and all that it is computed from."""
     yield relation
-    for one in relation.inputs:
-        yield from relations_in(one)
+    for child in relation.inputs:
+        yield from relations_in(child)
 
 
 def names_in(*expressions: syntax.Expression) -> set[str]:
@@ -244,9 +247,12 @@ def substituted(tree: Any, values: Mapping[str, syntax.Expression]) -> Any:
 
 def volatile_call(*expressions: syntax.Expression) -> syntax.Call | None:
     """Return the first call whose result can differ when the expressions are evaluated again."""
-    calls = (part for one in expressions for part in parts_of(one) if isinstance(part, syntax.Call))
+    calls = (
+        part for expression in expressions for part in parts_of(expression) if isinstance(part, syntax.Call)
+    )
     return next(
-        (one for one in calls if not one.arguments and SYNONYMS.get(one.name, one.name) in _VOLATILE), None
+        (call for call in calls if not call.arguments and SYNONYMS.get(call.name, call.name) in _VOLATILE),
+        None,
     )
 
 
@@ -280,7 +286,7 @@ def with_calls(relation: Relation, calls: Mapping[str, syntax.Over], types: Colu
     calls = {name: changed(call, column) for name, call in calls.items()}
     if fixed:
         scope, values = ExpressionEvaluator("", {}, ()), dict(fixed.values())
-        columns = {**relation.columns, **{name: scope.check(one).type for name, one in values.items()}}
+        columns = {**relation.columns, **{name: scope.check(value).type for name, value in values.items()}}
         copies = {name: syntax.Name(name) for name in relation.columns}
         relation = Project(relation.node, (relation,), columns, {**copies, **values})
     return Over(next(iter(calls.values())), (relation,), {**relation.columns, **types}, calls)

@@ -124,7 +124,7 @@ def _exploded(
     cubes: Mapping[str, bool],
 ) -> Any:
     rows, expressions = step.rows(flow.shape), [values[name] for name in shape.columns]
-    computes = [rows.compute(one) for one in expressions]
+    computes = [rows.compute(expression) for expression in expressions]
     explosion = ExplodedQuery(
         syntax.Query((), syntax.TableReference("")), {id(values[name]): cubes[name] for name in cubes}
     )
@@ -133,7 +133,7 @@ def _exploded(
         columns, sizes = explosion.rows(expressions, [compute(some) for compute in computes], len(some))
         return regrouped(_rows(shape, columns, sum(sizes)), sizes)
 
-    text = ", ".join(written(one, step.parameters) for one in expressions)
+    text = ", ".join(written(expression, step.parameters) for expression in expressions)
     return flow.of.flat_map(StreamExpression(text, explode), value=shape.type)
 
 
@@ -166,7 +166,10 @@ def project(
         result,
         of=_exploded(step, flow, shape, values, cubes) if cubes else _mapped(step, flow, shape, values),
         shape=shape,
-        times={**result.times, **{name: one for name, one in ranges.items() if one is not None}},
+        times={
+            **result.times,
+            **{name: time_range for name, time_range in ranges.items() if time_range is not None},
+        },
         bounds=result.bounds.union(name for name in plain if is_bound(values[name], flow, scope)),
     )
 
@@ -210,16 +213,16 @@ def retimed(
     def retime(rows: RowBatch, times: list[Any]) -> RowBatch:
         if has_none(times):
             rows, times = (
-                rows.where([one is not None for one in times]),
-                [one for one in times if one is not None],
+                rows.where([time_ms is not None for time_ms in times]),
+                [time_ms for time_ms in times if time_ms is not None],
             )
-        return rows.with_timestamps([max(0, one - shift_ms) for one in times] if shift_ms else times)
+        return rows.with_timestamps([max(0, time_ms - shift_ms) for time_ms in times] if shift_ms else times)
 
     of = flow.of
     stream = of.program.stream(
         _timed_step(step, flow, "time", time, retime), of.key_format, of.value_format, of.is_moved
     )
-    times = {name: (one - high, other - low) for name, (one, other) in flow.times.items()}
+    times = {name: (first - high, other - low) for name, (first, other) in flow.times.items()}
     if isinstance(time, syntax.Name):
         times[time.name] = shift_ms, shift_ms
     return replace(flow, of=stream, times=times, grace_ms=flow.grace_ms + max(high, 0) - min(low, 0))

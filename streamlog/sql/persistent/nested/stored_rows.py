@@ -123,7 +123,7 @@ def key_of(
     given = ColumnFunction(step.rows(shape).key(expressions, is_of_join), "key")
     scope = step.expressions(shape)
     is_flat = shape.unsure.isdisjoint(scope.used(expressions)) and not any(
-        scope.check(one).type.name in (*NESTED, ANY) for one in expressions
+        scope.check(expression).type.name in (*NESTED, ANY) for expression in expressions
     )
 
     def compute(rows: list[Any]) -> list[Any]:
@@ -155,14 +155,17 @@ def spread_of(flow: RowFlow, expressions: Sequence[syntax.Expression]) -> tuple[
 
 
 def _names(expressions: Sequence[syntax.Expression]) -> list[str]:
-    return [one.name for one in expressions if isinstance(one, syntax.Name)]
+    return [expression.name for expression in expressions if isinstance(expression, syntax.Name)]
 
 
 def order_of(step: StepContext, shape: RowSchema, order_by: Sequence[syntax.Order]) -> SortOrder:
     """Compile an ORDER BY clause."""
     rows = step.rows(shape)
     return SortOrder(
-        *(SortColumn(rows.compute(one.expression), one.is_descending, one.nulls_first) for one in order_by)
+        *(
+            SortColumn(rows.compute(item.expression), item.is_descending, item.nulls_first)
+            for item in order_by
+        )
     )
 
 

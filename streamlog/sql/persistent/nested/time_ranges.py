@@ -68,8 +68,8 @@ def range_of(expression: syntax.Expression, flow: RowFlow, scope: ExpressionEval
     base, offset_ms = _shifted(expression, scope)
     ranges: list[Range | None] = [flow.times.get(base.name) if isinstance(base, syntax.Name) else None]
     if isinstance(base, syntax.Call) and base.name in ("GREATEST", "LEAST", "COALESCE"):
-        ranges = [range_of(one, flow, scope) for one in base.arguments]
-    known = [one for one in ranges if one is not None]
+        ranges = [range_of(argument, flow, scope) for argument in base.arguments]
+    known = [time_range for time_range in ranges if time_range is not None]
     if len(known) < len(ranges):
         return None
     return min(low for low, _ in known) + offset_ms, max(high for _, high in known) + offset_ms
@@ -85,11 +85,16 @@ def closing(
     keys: Sequence[syntax.Expression], flow: RowFlow, scope: ExpressionEvaluator
 ) -> ExpiryTime | None:
     """Return the time after which rows with the same keys stop arriving, if a key is a bound of their window."""
-    found = [(one, range_of(one, flow, scope)) for one in keys if is_bound(one, flow, scope)]
-    ranges = [(high - low, -low, one) for one, known in found if known is not None for low, high in [known]]
+    found = [(key, range_of(key, flow, scope)) for key in keys if is_bound(key, flow, scope)]
+    ranges = [
+        (high - low, -low, expression)
+        for expression, known in found
+        if known is not None
+        for low, high in [known]
+    ]
     if not ranges:
         return None
-    _, offset_ms, key = min(ranges, key=lambda one: one[0])
+    _, offset_ms, key = min(ranges, key=lambda candidate: candidate[0])
     return ExpiryTime(key, offset_ms, flow.grace_ms)
 
 
@@ -105,8 +110,8 @@ class JoinTimes:
         self._flows, self._scope = flows, scope
         self._limits: tuple[list[_AtMost], list[_AtMost]] = ([], [])
         """For each side, the conditions in which it has the higher value."""
-        for one in conditions:
-            for limit in self._inequalities(one):
+        for condition in conditions:
+            for limit in self._inequalities(condition):
                 low, high = names_in(limit.low), names_in(limit.high)
                 for side, flow in enumerate(flows):
                     other = flows[1 - side]
@@ -126,8 +131,8 @@ class JoinTimes:
             pairs += [(condition.left, condition.right)] * (condition.operator in ("<", "<=", "="))
             pairs += [(condition.right, condition.left)] * (condition.operator in (">", ">=", "="))
         for pair in pairs:
-            if all(self._scope.check(one).type.name in (*_INTEGERS, "TIMESTAMP") for one in pair):
-                low, high = (_shifted(one, self._scope) for one in pair)
+            if all(self._scope.check(operand).type.name in (*_INTEGERS, "TIMESTAMP") for operand in pair):
+                low, high = (_shifted(operand, self._scope) for operand in pair)
                 yield _AtMost(low.base, high.base, high.offset_ms - low.offset_ms)
 
     def _reach_ms(self, side: int) -> int | None:

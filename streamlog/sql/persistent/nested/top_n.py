@@ -66,7 +66,9 @@ def rank(step: StepContext, flow: RowFlow, spec: RankSpec) -> RowFlow:
         numbered = StreamExpression("first rows", lambda some: [number([row])[0] for row in some])
         return RowFlow(firsts.map(numbered, value=shape.type), shape, False, spread=spread)
     node = _result_rows(top(rows, ranking, step.name, detail, lifetime), number, is_single)
-    names = [one.name if isinstance(one, syntax.Name) else None for one in call.partition_by]
+    names = [
+        expression.name if isinstance(expression, syntax.Name) else None for expression in call.partition_by
+    ]
     if not is_single:
         names.append(spec.number if call.name == ROW_NUMBER else None)
     key_columns = tuple(name for name in names if name in shape.columns and name is not None)
@@ -138,7 +140,7 @@ def _result_rows(parent: Node, number: Number, is_single: bool) -> Node:
                         updates.add(pattern % position, before, after)
             counts.append(len(keys) - count)
         timestamps, order = (
-            list(chain.from_iterable(map(repeat, one, counts))) for one in (rows.timestamps, rows.order)
+            list(chain.from_iterable(map(repeat, column, counts))) for column in (rows.timestamps, rows.order)
         )
         return RowBatch(keys, afters, None, timestamps, order, olds)
 

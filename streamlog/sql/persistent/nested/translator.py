@@ -106,7 +106,9 @@ class QueryTranslator:
             raise self._error(query.partition_by[0], message)
         query, subqueries = self._without_subqueries(query)
         sources = [query.source, *(join.source for join in query.joins)]
-        aliases = [one.alias or one.name or f"query_{number}" for number, one in enumerate(sources, 1)]
+        aliases = [
+            source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)
+        ]
         query, inputs = self._inputs(query, sources, aliases)
         relation, table = self._joined(query, aliases, inputs)
         for name, rows in subqueries.items():
@@ -124,26 +126,26 @@ class QueryTranslator:
         if query.window is not None and not plan.is_grouped:
             raise self._error(query.window, "WINDOW needs GROUP BY over a stream")
         selected = [*plan.selected, *plan.unselected_bounds]
-        names = [*plan.names, *(one.name for one in plan.unselected_bounds)]
+        names = [*plan.names, *(bound.name for bound in plan.unselected_bounds)]
         types = [
-            explosion.type_of(self._text, one.expression, self._type(plan.results, one.expression))
-            for one in selected
+            explosion.type_of(self._text, item.expression, self._type(plan.results, item.expression))
+            for item in selected
         ]
-        values = [_resolved(plan.results, one.expression) for one in selected]
+        values = [_resolved(plan.results, item.expression) for item in selected]
         is_distinct = query.is_distinct and query.window is None
         if is_distinct:  # The plan groups by the selected expressions.
-            values = [_resolved(plan.rows, one) for one in plan.groups]
+            values = [_resolved(plan.rows, group) for group in plan.groups]
         elif plan.is_grouped:
             relation = self._grouped(relation, plan, _rowtimes(table, aliases, inputs))
-        order = [replace(one, expression=by) for one, by in zip(query.order_by, plan.order, strict=True)]
+        order = [replace(item, expression=by) for item, by in zip(query.order_by, plan.order, strict=True)]
         relation, values = self._with_overs(relation, values)
         if is_outermost:
             self.partition_by = self._partition_by(plan)
         columns = [RESULT + name for name in names]
         cubes = {
-            name: explosion.cubes[id(one.expression)]
-            for name, one in zip(columns, selected, strict=True)
-            if explosion.is_one(one.expression)
+            name: explosion.cubes[id(item.expression)]
+            for name, item in zip(columns, selected, strict=True)
+            if explosion.is_one(item.expression)
         }
         if query.limit is not None or query.offset:
             relation = self._limited(relation, query, _resolved(plan.results, tuple(order)), bool(cubes))
@@ -165,8 +167,8 @@ class QueryTranslator:
         if keys and plan.is_grouped:
             message = "PARTITION BY is not allowed for a table, whose rows keep their primary key"
             raise self._error(keys[0], message)
-        for one in keys:
-            plan.rows.check(one)
+        for key in keys:
+            plan.rows.check(key)
         return tuple(_resolved(plan.rows, keys))
 
     # -- sources -----------------------------------------------------------------------------------------
@@ -175,12 +177,16 @@ class QueryTranslator:
         self, query: syntax.Query, sources: Sequence[syntax.TableReference], aliases: Sequence[str]
     ) -> tuple[syntax.Query, list[NamedRelation]]:
         """Return the rows of each source, and the query as it must be written for their columns."""
-        found = [self._subquery(one) if one.query is not None else self._side(one) for one in sources]
-        tables: list[Any] = [one.source if isinstance(one, QuerySource) else one for one in found]
+        found = [
+            self._subquery(source) if source.query is not None else self._side(source) for source in sources
+        ]
+        tables: list[Any] = [
+            resolved.source if isinstance(resolved, QuerySource) else resolved for resolved in found
+        ]
         query = with_cell_text(with_precedence(query, aliases, tables), tables, self._parameters)
         inputs = []
-        for source, one in zip(sources, found, strict=True):
-            rows = _scan(source, one) if isinstance(one, QuerySource) else one
+        for source, resolved in zip(sources, found, strict=True):
+            rows = _scan(source, resolved) if isinstance(resolved, QuerySource) else resolved
             inputs.append(rows if source.windows is None else self._window_table(rows, source.windows))
         return query, inputs
 
@@ -218,7 +224,7 @@ class QueryTranslator:
             some = [(rows.relation, own[position]) for rows, own in zip(branches, names, strict=True)]
             types = [relation.columns[own] for relation, own in some if not _is_null(relation, own)]
             columns[name] = reduce(
-                lambda one, other: one if one == other else wider(one, other), types or [UNKNOWN]
+                lambda first, other: first if first == other else wider(first, other), types or [UNKNOWN]
             )
             if columns[name].name == ANY and len({type.name for type in types} - {ANY}) > 1:
                 given = " and ".join(dict.fromkeys(map(str, types)))
@@ -290,7 +296,11 @@ class QueryTranslator:
         tables: Sequence[Scan | None],
     ) -> tuple[syntax.Expression, ...]:
         """Return the conditions of a join, including one for WITHIN."""
-        conditions = [one for one in conditions_of(clause.on) if shape(one) != shape(syntax.Literal(True))]
+        conditions = [
+            condition
+            for condition in conditions_of(clause.on)
+            if shape(condition) != shape(syntax.Literal(True))
+        ]
         if clause.before_ms is not None:
             if any(tables):
                 message = "WITHIN is not allowed in a join with a table, which uses the table's current row"
@@ -305,9 +315,9 @@ class QueryTranslator:
             low = syntax.Binary("-", first, syntax.Literal(clause.before_ms), **place)
             high = syntax.Binary("+", first, syntax.Literal(clause.after_ms), **place)
             conditions.append(syntax.Between(second, low, high, False, **place))
-        for one in conditions:
-            if scope.check(one).type.name not in ("BOOLEAN", ANY):
-                raise self._error(one, "ON requires a boolean condition")
+        for condition in conditions:
+            if scope.check(condition).type.name not in ("BOOLEAN", ANY):
+                raise self._error(condition, "ON requires a boolean condition")
         return tuple(_resolved(scope, tuple(conditions)))
 
     def _check_as_of(
@@ -345,17 +355,19 @@ class QueryTranslator:
             return column(node, False) if isinstance(node, syntax.Subquery) else node
 
         conditions = [] if query.where is None else conditions_of(query.where)
-        for number, one in enumerate(conditions):
+        for number, condition in enumerate(conditions):
             if (
-                isinstance(one, syntax.In)
-                and not one.is_not
-                and one.values
-                and isinstance(one.values[0], syntax.Subquery)
+                isinstance(condition, syntax.In)
+                and not condition.is_not
+                and condition.values
+                and isinstance(condition.values[0], syntax.Subquery)
             ):
-                right = column(one.values[0], True)
-                conditions[number] = syntax.Binary("=", one.operand, right, at=one.at, width=one.width)
-            elif isinstance(one, syntax.Binary) and one.operator in _COMPARISONS:
-                conditions[number] = operand(one)
+                right = column(condition.values[0], True)
+                conditions[number] = syntax.Binary(
+                    "=", condition.operand, right, at=condition.at, width=condition.width
+                )
+            elif isinstance(condition, syntax.Binary) and condition.operator in _COMPARISONS:
+                conditions[number] = operand(condition)
         query = replace(query, where=conjunction(conditions)) if found else query
         for part in own_parts_of(query):
             if isinstance(part, syntax.Subquery):
@@ -371,7 +383,7 @@ class QueryTranslator:
 
     def _grouped(self, relation: Relation, plan: Plan, rowtimes: Sequence[str]) -> Relation:
         """Apply WINDOW, GROUP BY and HAVING. The columns are named as in `Plan.results`."""
-        keys = {f"group {number}": _resolved(plan.rows, one) for number, one in enumerate(plan.groups)}
+        keys = {f"group {number}": _resolved(plan.rows, group) for number, group in enumerate(plan.groups)}
         if (window := plan.query.window) is not None:
             times = tuple(syntax.Name(name, at=window.at, width=window.width) for name in rowtimes)
             time: syntax.Expression = (
@@ -411,11 +423,11 @@ class QueryTranslator:
             name, _ = calls.setdefault(shape(node), (f"over {len(calls)}", node))
             return syntax.Name(name, at=node.at, width=node.width)
 
-        values = [changed(one, column) for one in values]
+        values = [changed(value, column) for value in values]
         scope = ExpressionEvaluator(self._text, relation.columns, self._parameters)
         groups: dict[Any, dict[str, syntax.Over]] = {}
         # A limit on a rank must not remove the rows that other functions see, so ranks come last.
-        for name, call in sorted(calls.values(), key=lambda one: one[1].name in RANKS):
+        for name, call in sorted(calls.values(), key=lambda call: call[1].name in RANKS):
             key = name if call.name in RANKS else shape((call.partition_by, call.order_by))
             groups.setdefault(key, {})[name] = call
         for some in groups.values():
@@ -495,4 +507,4 @@ def _is_now(relation: Relation, time: syntax.Expression) -> bool:
         return time.name in relation.values and _is_now(relation.inputs[0], relation.values[time.name])
     if isinstance(relation, Scan):
         return time.name in relation.times
-    return any(_is_now(one, time) for one in relation.inputs if time.name in one.columns)
+    return any(_is_now(child, time) for child in relation.inputs if time.name in child.columns)

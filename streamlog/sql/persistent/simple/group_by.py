@@ -51,11 +51,11 @@ class GroupBy:
         is_standard = is_table and any(
             fold.about.for_tables is None and not fold.aggregate.can_retract for fold in plan.folds
         )
-        types = [plan.rows.check(one).type for one in plan.groups]
+        types = [plan.rows.check(group).type for group in plan.groups]
         self._states = GroupStates(
             rows,
             types,
-            [(fold, [plan.rows.check(one).type for one in fold.arguments]) for fold in plan.folds],
+            [(fold, [plan.rows.check(argument).type for argument in fold.arguments]) for fold in plan.folds],
             query.window,
             stored={0: rows.key(plan.groups)} if len(types) == 1 and types[0].name not in IN_KEYS else {},
             is_table=is_table,
@@ -66,7 +66,7 @@ class GroupBy:
             key = ColumnFunction(
                 rows.key(plan.groups, self._drops_null_keys and len(plan.groups) > 1), "group_by"
             )
-        has_one_group = all(isinstance(one, syntax.Literal) for one in plan.groups)
+        has_one_group = all(isinstance(group, syntax.Literal) for group in plan.groups)
         table = add_aggregation(
             of,
             "groups",
@@ -91,10 +91,12 @@ class GroupBy:
         size = len(states)
         found = self._states.key_columns(batch.stored_keys, self._used)
         found |= self._states.state_columns(states, self._used)
-        values = self._encode([self._result(one, found, size) for one in self._values], size)
+        values = self._encode([self._result(value, found, size) for value in self._values], size)
         if plan.having is not None:
             chosen = plan.results.compute(plan.having, found, size)
-            values = [value if one is True else None for value, one in zip(values, chosen, strict=True)]
+            values = [
+                value if condition is True else None for value, condition in zip(values, chosen, strict=True)
+            ]
         if plan.query.is_distinct:  # Over a table, the last row with these values may have been deleted.
             counts = self._states.row_counts(states)
             values = [value if count else None for value, count in zip(values, counts, strict=True)]
@@ -108,7 +110,7 @@ class GroupBy:
         column = results.compute(expression, found, size)
         is_rounded = isinstance(expression, syntax.Call) and expression.name == "ROUND"
         if is_rounded and results.check(expression).type.name == "DOUBLE":
-            return [float(one) if isinstance(one, Decimal) else one for one in column]
+            return [float(value) if isinstance(value, Decimal) else value for value in column]
         return column
 
 

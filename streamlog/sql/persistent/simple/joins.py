@@ -129,21 +129,24 @@ class JoinedSources:
         pairs = []
         name = self._sides[number].name
         message = f"ON must compare a column of each side, as in {self._sides[0].name}.a = {name}.b"
-        for one in conditions_of(join.on):
-            self._expressions.check(one)
-            if not isinstance(one, syntax.Binary) or one.operator != "=":
-                raise self._error(one, f"{message}; put other conditions in WHERE")
+        for condition in conditions_of(join.on):
+            self._expressions.check(condition)
+            if not isinstance(condition, syntax.Binary) or condition.operator != "=":
+                raise self._error(condition, f"{message}; put other conditions in WHERE")
             sides = [
                 {int(column.partition(".")[0]) for column in self._expressions.used([side])}
-                for side in (one.left, one.right)
+                for side in (condition.left, condition.right)
             ]
-            for pair, (left, right) in (((one.left, one.right), sides), ((one.right, one.left), sides[::-1])):
+            for pair, (left, right) in (
+                ((condition.left, condition.right), sides),
+                ((condition.right, condition.left), sides[::-1]),
+            ):
                 if right == {number} and left and max(left) < number:
-                    self._check_kinds(one, *pair)
+                    self._check_kinds(condition, *pair)
                     pairs.append(pair)
                     break
             else:
-                raise self._error(one, message)
+                raise self._error(condition, message)
         first, second = zip(*self._in_key_order(pairs, number), strict=True)
         return JoinCondition(first, second)
 
@@ -164,11 +167,11 @@ class JoinedSources:
 
     def _is_composite_key(self, by: Sequence[syntax.Expression], number: int) -> bool:
         """Return whether the expressions are exactly the key columns of a source, in order."""
-        return [min(self._names([one])) for one in by] == self._composite_key(number)
+        return [min(self._names([expression])) for expression in by] == self._composite_key(number)
 
     def _check_kinds(self, node: syntax.Node, *pair: syntax.Expression) -> None:
         """Raise SqlError unless equal values of the two types serialize to equal keys."""
-        left, right = (self._expressions.check(one).type for one in pair)
+        left, right = (self._expressions.check(operand).type for operand in pair)
         names = {"BIGINT" if type.name == "INTEGER" else type.name for type in (left, right)}
         if len(names) == 1:  # The keys 7.5 and 7.50 differ.
             is_valid = left.scale == right.scale or self._sides[0].source.semantics == FIRST_SEMANTICS
@@ -276,7 +279,7 @@ class JoinedSources:
             if is_foreign
             else first.partitions
             or second.partitions
-            or max(one.source.partitions for one in self._sides[: number + 1])
+            or max(side.source.partitions for side in self._sides[: number + 1])
         )
         return RowFlow(
             of,

@@ -159,7 +159,7 @@ class SimpleQuery:
         selected = list(zip(plan.names, plan.selected, strict=True))
         if expressions:
             by_shape = {shape(column.expression): name for name, column in selected}
-            names = [by_shape.get(shape(one), "") for one in expressions]
+            names = [by_shape.get(shape(expression), "") for expression in expressions]
             readable = (*IN_KEYS, *NESTED) if is_strict else IN_KEYS
             is_readable = len(names) > 1 or plan.results.check(expressions[0]).type.name in readable
         else:
@@ -169,9 +169,9 @@ class SimpleQuery:
                 if isinstance(column.expression, syntax.Name)
             }
             if not (is_strict and isinstance(self._source, SingleSource) and self._source.key_columns):
-                keys = {by_column[one] for one in self._keys_of_rows(cluster) if one in by_column}
+                keys = {by_column[row] for row in self._keys_of_rows(cluster) if row in by_column}
                 return [name for name in plan.names if name in keys][:1]
-            names, is_readable = [by_column.get(one, "") for one in self._source.key_columns], True
+            names, is_readable = [by_column.get(column, "") for column in self._source.key_columns], True
         is_complete = is_readable and "" not in names and len(set(names)) == len(names)
         if is_strict and any(names) and not is_complete:
             message = (
@@ -201,9 +201,9 @@ class SimpleQuery:
             return False
         selected = dict(zip(target.order, self.plan.selected, strict=True))
         by = [selected[name].expression for name in types]
-        if not all(isinstance(one, syntax.Name) for one in by):
+        if not all(isinstance(expression, syntax.Name) for expression in by):
             return False
-        names = [self.plan.rows.used([one])[0] for one in by]
+        names = [self.plan.rows.used([expression])[0] for expression in by]
         return names == list(self._source.in_keys) or (
             len(names) == 1 and names[0] in self._keys_of_rows(cluster)
         )
@@ -245,7 +245,9 @@ class SimpleQuery:
         is_by_key = plan.is_grouped and self._is_by_key(cluster)
         names = self._names
         if is_by_key:
-            names = plan.rows.used([one for one in plan.inputs if one is not plan.groups[0]])
+            names = plan.rows.used(
+                [expression for expression in plan.inputs if expression is not plan.groups[0]]
+            )
         flow = self._source.flow(app, names, keeps=plan.is_grouped)
         rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters, self.semantics)
         of, where = flow.of, None if query.where is None else rows.of(query.where)
@@ -285,7 +287,7 @@ class SimpleQuery:
         """Return an expression that computes the result columns and serializes them for the target."""
         if not self._exploded.cubes:
             return serialized(rows, columns, target, self._parameters)
-        computes = [rows.compute(one) for one in columns]
+        computes = [rows.compute(column) for column in columns]
         encode = target.encoder()
 
         def explode(some: list[Any]) -> list[Any]:
@@ -293,7 +295,7 @@ class SimpleQuery:
             found, sizes = self._exploded.rows(columns, [compute(some) for compute in computes], len(some))
             return regrouped(encode(found, sum(sizes)), sizes)
 
-        text = ", ".join(written(one, self._parameters) for one in columns)
+        text = ", ".join(written(column, self._parameters) for column in columns)
         return StreamExpression(text, explode)
 
 
@@ -302,5 +304,5 @@ def _or_none(condition: StreamExpression) -> StreamExpression:
     compute = condition.compute
     return StreamExpression(
         repr(condition),
-        lambda rows: [row if one is True else None for row, one in zip(rows, compute(rows), strict=True)],
+        lambda rows: [row if value is True else None for row, value in zip(rows, compute(rows), strict=True)],
     )

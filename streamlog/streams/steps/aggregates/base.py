@@ -66,7 +66,9 @@ class Aggregate:
             self.add_to(partials, groups, column)
             return list(map(partials.get, range(count)))
         gather = self.gather
-        return [None if one is None else gather(one) for one in fold_groups(LISTS, groups, count, column)]
+        return [
+            None if values is None else gather(values) for values in fold_groups(LISTS, groups, count, column)
+        ]
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
         """Combine the partials of each group in order. The arguments are like those of `gather_all`."""

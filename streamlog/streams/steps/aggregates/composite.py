@@ -35,8 +35,8 @@ _NAMES: Final = (
 )
 
 
-def _check_aggregates(one: object, named: Mapping[str, object]) -> None:
-    for given in [*([] if one is None else [one]), *named.values()]:
+def _check_aggregates(single: object, named: Mapping[str, object]) -> None:
+    for given in [*([] if single is None else [single]), *named.values()]:
         if not isinstance(given, Aggregate):
             name = getattr(given, "__name__", "")
             hint = (
@@ -48,11 +48,11 @@ def _check_aggregates(one: object, named: Mapping[str, object]) -> None:
                 value=repr(given)[:80],
                 allowed=", ".join(_NAMES),
             )
-    if (one is None) == (not named):
+    if (single is None) == (not named):
         raise ConfigError(
             "aggregate takes one aggregate, or several by name: aggregate('store', n=count(), ms=sum_(col.ms))",
             option="aggregate",
-            value=repr(one),
+            value=repr(single),
             allowed="one positional aggregate, or named ones",
         )
 
@@ -65,7 +65,7 @@ class Aggregates:
 
     def __init__(
         self,
-        one: Aggregate | None,
+        single: Aggregate | None,
         named: Mapping[str, Aggregate],
         format: Format | None = None,
         *,
@@ -82,21 +82,21 @@ class Aggregates:
         Whole values of a declared type keep that type, except in `collect` and in a named `first` or `last`,
         whose results hold dicts.
         """
-        _check_aggregates(one, named)
+        _check_aggregates(single, named)
         if allows_members:
-            one = None if one is None else one.with_members(is_table)
+            single = None if single is None else single.with_members(is_table)
             named = {name: part.with_members(is_table) for name, part in named.items()}
-        self._one, self._emits_states = one, emits_states
+        self._one, self._emits_states = single, emits_states
         self._names = tuple(named)
-        self.parts: Final = (one,) if one is not None else tuple(named.values())
+        self.parts: Final = (single,) if single is not None else tuple(named.values())
         for part in self.parts:
             if is_table and not part.can_retract:
                 Aggregate.remove(part, None, None)
-        self.is_single: Final = one is not None
+        self.is_single: Final = single is not None
         """Whether partials and states are those of one aggregate instead of rows."""
         self.columns: Final = [part.argument for part in self.parts if part.argument is not None]
         """The arguments to compute for each row, in the order in which `gathered` takes them."""
-        self.is_plain: Final = one is not None and type(one).result is Aggregate.result
+        self.is_plain: Final = single is not None and type(single).result is Aggregate.result
         """Whether the state is also the result."""
         self.is_ordered: Final = any(part.holds and not isinstance(part, _Min) for part in self.parts)
         """Whether repartitioning has to keep the records in order."""
@@ -119,7 +119,9 @@ class Aggregates:
             and part.argument.is_whole
             and not isinstance(part, (OfMembers, _CountDistinct))
         ]
-        self.state_format: Final = format if one in typed and type(one) not in (_Collect, _Fold) else None
+        self.state_format: Final = (
+            format if single in typed and type(single) not in (_Collect, _Fold) else None
+        )
         """The input's format, if the state is a value of its declared type."""
         self.sent_typed = {part for part in typed if self.state_format or isinstance(part, _Reduce)}
         """The aggregates whose values are repartitioned in the input's format."""
@@ -156,7 +158,9 @@ class Aggregates:
 
     def combined(self, groups: list[int], count: int, partials: Columns) -> Columns:
         """Return the partials of `count` groups, given partials and the group of each."""
-        return [part.combine_all(groups, count, one) for part, one in zip(self.parts, partials, strict=True)]
+        return [
+            part.combine_all(groups, count, column) for part, column in zip(self.parts, partials, strict=True)
+        ]
 
     def all_combined(self, partials: list[Any]) -> Any:
         """Combine one or more partials of one key."""
@@ -168,7 +172,7 @@ class Aggregates:
             return partials[0]
         rows = list(zip(*partials, strict=True))
         if all(map(has_none, partials)):
-            return [None if all(one is None for one in row) else row for row in rows]
+            return [None if all(value is None for value in row) else row for row in rows]
         return rows
 
     def as_columns(self, rows: list[Any]) -> Columns:
@@ -195,7 +199,8 @@ class Aggregates:
             if self.state_format is not None:
                 return self.state_format.encode(states)
             return [
-                None if state is None else one for state, one in zip(states, json_column(states), strict=True)
+                None if state is None else encoded
+                for state, encoded in zip(states, json_column(states), strict=True)
             ]
         except (TypeError, ValueError):  # this is an error only if the result is written to a topic
             return None
@@ -273,9 +278,13 @@ class Aggregates:
 
     def result_columns(self, states: list[Any]) -> Columns:
         """Return the results of each aggregate. A state of None is treated like one without values."""
-        columns = [part.results(one) for part, one in zip(self.parts, self.as_columns(states), strict=True)]
+        columns = [
+            part.results(column) for part, column in zip(self.parts, self.as_columns(states), strict=True)
+        ]
         return [
-            column if part.of_nothing is None else [part.of_nothing if one is None else one for one in column]
+            column
+            if part.of_nothing is None
+            else [part.of_nothing if value is None else value for value in column]
             for part, column in zip(self.parts, columns, strict=True)
         ]
 

@@ -23,21 +23,21 @@ from streamlog.streams.steps.aggregates.identity import identity
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 
 
-def _same_types(one: Any, other: Any) -> tuple[Any, Any]:
+def _same_types(first: Any, other: Any) -> tuple[Any, Any]:
     """Convert a string to the type of the other value, if earlier releases stored that type as a string."""
-    if type(one) is str and isinstance(other, (Decimal, date, time, timedelta, UUID)):
-        return msgspec.convert(one, type(other)), other
-    if type(other) is str and type(one) is not str:
-        other, one = _same_types(other, one)
-    return one, other
+    if type(first) is str and isinstance(other, (Decimal, date, time, timedelta, UUID)):
+        return msgspec.convert(first, type(other)), other
+    if type(other) is str and type(first) is not str:
+        other, first = _same_types(other, first)
+    return first, other
 
 
-def _plus(one: Any, other: Any) -> Any:
+def _plus(first: Any, other: Any) -> Any:
     try:
-        return one + other
+        return first + other
     except TypeError:
-        one, other = _same_types(one, other)
-        return one + other
+        first, other = _same_types(first, other)
+        return first + other
 
 
 class _Count(Aggregate):

@@ -156,7 +156,10 @@ class DistinctCount(OfMembers):
     def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
         lists = super().gather_all(groups, count, column)
         try:
-            return [list(dict.fromkeys(one)) if one and len(one) > _SHORT_LIST else one for one in lists]
+            return [
+                list(dict.fromkeys(values)) if values and len(values) > _SHORT_LIST else values
+                for values in lists
+            ]
         except TypeError:  # `updated` also recognizes repeated values that are not hashable
             return lists
 

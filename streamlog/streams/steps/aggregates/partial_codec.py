@@ -47,9 +47,10 @@ class PartialCodec:
         else:
             pairs = zip(parts, partial, strict=True)
             front, back = zip(
-                *[(None, None) if one is None else part.split(one) for part, one in pairs], strict=True
+                *[(None, None) if partial is None else part.split(partial) for part, partial in pairs],
+                strict=True,
             )
-            back = None if all(one is None for one in back) else back
+            back = None if all(value is None for value in back) else back
         return [packed] if back is None else self.pieces(front) + self.pieces(back)
 
     def unpacked(self, partial: Any) -> Any:
@@ -65,7 +66,7 @@ class PartialCodec:
         aggregates = self._aggregates
         assert aggregates.input_format is not None
         format, row = aggregates.input_format.exact, [partial] if aggregates.is_single else list(partial)
-        for index, (part, one) in enumerate(zip(aggregates.parts, row, strict=True)):
-            if one is not None and part in aggregates.sent_typed:
-                row[index] = list(convert(format, one)) if part.holds == 2 else convert(format, [one])[0]
+        for index, (part, value) in enumerate(zip(aggregates.parts, row, strict=True)):
+            if value is not None and part in aggregates.sent_typed:
+                row[index] = list(convert(format, value)) if part.holds == 2 else convert(format, [value])[0]
         return row[0] if aggregates.is_single else row

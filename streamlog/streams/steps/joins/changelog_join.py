@@ -123,10 +123,10 @@ def join_changes(
     """Add a join of two inputs that are grouped by their join keys to the topology."""
     return add_step(
         "join",
-        [one.rows for one in inputs],
+        [side.rows for side in inputs],
         lambda task, node: ChangesJoin(task, node, inputs, joiner, condition, emits_unmatched),
         store=store,
         detail=detail,
-        lifetimes=[one.lifetime for one in inputs],
+        lifetimes=[side.lifetime for side in inputs],
         is_table=True,
     )

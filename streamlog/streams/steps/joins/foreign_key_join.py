@@ -181,7 +181,7 @@ class SubscriptionJoin:
                 kinds = [is_request] * len(rows)
                 events += zip(rows.order, kinds, rows.keys, rows.shown, rows.timestamps, strict=True)
         self._output, self._changed = [], {}
-        for position, is_request, foreign_key, value, timestamp in sorted(events, key=lambda one: one[0]):
+        for position, is_request, foreign_key, value, timestamp in sorted(events, key=lambda event: event[0]):
             if is_request:
                 self._on_request(foreign_key, value, changes, timestamp, position)
             else:

@@ -98,7 +98,7 @@ def join_global(
 
         def operate(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):
-                rows = rows.where([one is not None for one in rows.shown])
+                rows = rows.where([value is not None for value in rows.shown])
             keys: list[Any] = rows.keys
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)

@@ -117,8 +117,8 @@ class StreamJoin:
         results = [self._join(batch, added) for batch in _chunks(left, right)]
         buffer.catch_up()
         results.append(self._results(list(self._overdue(self._task.last_order))))
-        for one in added:
-            buffer.keep(*one)
+        for records in added:
+            buffer.keep(*records)
         buffer.end()
         results = [rows for rows in results if len(rows)]
         return joined(results) if results else None
@@ -384,7 +384,7 @@ def join_streams(
         )
     ]
     text = "{} before to {} after".format(
-        *("any time" if one == FOREVER else format_duration(one) for one in span_ms)
+        *("any time" if bound_ms == FOREVER else format_duration(bound_ms) for bound_ms in span_ms)
     )
     node = add_join(
         program,

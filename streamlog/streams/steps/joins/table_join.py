@@ -205,7 +205,9 @@ class TableJoin:
         if not updates:
             return None
         updates.sort(key=lambda update: update[3])
-        keys, values, timestamps, order, olds, headers = (list(one) for one in zip(*updates, strict=True))
+        keys, values, timestamps, order, olds, headers = (
+            list(column) for column in zip(*updates, strict=True)
+        )
         return RowBatch(
             keys, values, None, timestamps, order, olds, headers=headers if any(headers) else None
         )
@@ -236,9 +238,9 @@ class TableJoin:
                 updates.append((key, after, updated_ms, position, before, headers))
         return updates
 
-    def _row(self, one: Any, other: Any, side: int) -> Any:
+    def _row(self, own: Any, other: Any, side: int) -> Any:
         """Return the joined value of two rows, or None if the join has no row for them."""
-        left, right = (other, one) if side else (one, other)
+        left, right = (other, own) if side else (own, other)
         if left is None and (self._needs[0] or right is None):
             return None
         if right is None and (self._needs[1] or left is None):
