@@ -1,7 +1,7 @@
 """Configuration for all tests: parallelism, garbage collection and the environment of subprocesses.
 
-`pytest` runs the user-facing folders in `testpaths` (pyproject.toml) in about a minute. `pytest tests` runs
-every test that takes no more than seconds. Both use up to `WORKERS_MAX` workers. A selection (a file, `-k` or
+`pytest` runs the user-facing folders in `testpaths` (pyproject.toml) in about two minutes. `pytest tests`
+runs every test that takes no more than seconds. Both use up to `WORKERS_MAX` workers. A selection (a file, `-k` or
 `-m`) runs in one process so that a debugger works. Override this with `-n 0` or `-n 3`.
 
 The garbage collector would repeatedly traverse the thousands of collected test items. It is therefore
