@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.client.rows import ResultWarning
 from streamlog.errors.wording import plural
 from streamlog.sql.provenance import tracing
+from streamlog.sql.typedefs import SqlValue
 
 VALUE_CHARS_MAX: Final = 60
 Position = tuple[str, int, int]
@@ -42,7 +43,7 @@ Problems = dict[str, Problem]
 _collected: Final[ContextVar[Problems | None]] = ContextVar("streamlog.sql.nulls", default=None)
 
 
-def report_nulls(conversion: str, count: int, value: Any, position: Position | None = None) -> None:
+def report_nulls(conversion: str, count: int, value: object, position: Position | None = None) -> None:
     """Report that a conversion turned values into NULL. Do nothing outside of `collecting`.
 
     Args:
@@ -93,6 +94,6 @@ def null_warnings(problems: Mapping[str, Problem], prefix: str = "") -> list[Res
     ]
 
 
-def _abbreviated(value: Any) -> str:
+def _abbreviated(value: SqlValue) -> str:
     text = repr(value[: VALUE_CHARS_MAX + 1] if isinstance(value, (str, bytes)) else value)
     return text if len(text) <= VALUE_CHARS_MAX else f"{text[:VALUE_CHARS_MAX]}..."

@@ -14,6 +14,8 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.sql.typedefs import Column, SqlValue
+
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 ENTRIES_MAX: Final = 100_000
@@ -24,7 +26,7 @@ _PAGE_OFFSETS: Final = 1024
 class BlockOrigin(msgspec.Struct):
     """A decoded block of records."""
 
-    columns: Callable[[], Mapping[str, Sequence[Any]]]
+    columns: Callable[[], Mapping[str, Column]]
     position: Callable[[int], Position]
     """Returns the position of the row with the given index."""
     mask: Sequence[bool] | None = None
@@ -65,12 +67,12 @@ def keep(mask: Sequence[bool]) -> None:
         trace.origin.mask = mask
 
 
-def locate(value: Any) -> Position | None:
+def locate(value: SqlValue) -> Position | None:
     """Return the position of the first record in the current block that has this value in any column."""
     return _search(lambda columns: [[(column, value)] for column in columns.values()])
 
 
-def locate_row(values: Mapping[str, Any]) -> Position | None:
+def locate_row(values: Mapping[str, SqlValue]) -> Position | None:
     """Return the position of the first record in the current block that has these values, by column."""
 
     def candidates(columns: Mapping[str, Sequence[Any]]) -> list[list[tuple[Sequence[Any], Any]]]:
@@ -81,7 +83,7 @@ def locate_row(values: Mapping[str, Any]) -> Position | None:
 
 
 def _search(
-    candidates: Callable[[Mapping[str, Sequence[Any]]], list[list[tuple[Sequence[Any], Any]]]],
+    candidates: Callable[[Mapping[str, Column]], list[list[tuple[Sequence[Any], Any]]]],
 ) -> Position | None:
     """Find the first row that matches all the column-value pairs of any candidate."""
     trace = _trace.get()

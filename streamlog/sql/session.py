@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -25,6 +25,7 @@ from streamlog.sql.persistent.workers.push_query import Changes, push
 from streamlog.sql.pull.prepared import PreparedQueries
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -74,14 +75,14 @@ class Sql:
             on_cancel(cancellation, rows.close)
         return rows
 
-    def _execute(self, text: str, parameters: Sequence[Any], read_only: bool) -> Rows:
+    def _execute(self, text: str, parameters: Parameters, read_only: bool) -> Rows:
         with collecting() as nulls, collecting_warnings() as warnings, reading_only(read_only):
             rows = self._scripts.run(text, parameters)
         if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows
 
-    def _rows(self, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+    def _rows(self, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
         check_cancelled()
         if part.has_counts:
             part = part._replace(statement=with_counts(text, part.statement, parameters))
@@ -96,7 +97,7 @@ class Sql:
             with suppress(ConcurrentChangeError), self._context.changing, self._context.catalogue.editing():
                 return run(self._context, text, part, parameters)
 
-    def _query(self, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Rows:
+    def _query(self, text: str, query: syntax.Query, parameters: Parameters) -> Rows:
         if query.emit is not None:
             return push(self._context, text, query, parameters)
         return self._prepared.ask(text, query, parameters).rows
@@ -176,7 +177,7 @@ _CHANGES: Final = (
     syntax.CreateType,
     syntax.DropType,
 )
-_STATEMENTS: Final[dict[type, Callable[[Context, str, ScriptStatement, Sequence[Any]], Rows]]] = {
+_STATEMENTS: Final[dict[type, Callable[[Context, str, ScriptStatement, Parameters], Rows]]] = {
     syntax.Create: definitions.create,
     syntax.CreateAs: definitions.create_as,
     syntax.Drop: definitions.drop,

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any, Union
+from typing import Union
 
 import msgspec
+
+from streamlog.sql.typedefs import SqlValue
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
@@ -18,7 +20,7 @@ class Node(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Literal(Node, frozen=True):
-    value: Any
+    value: SqlValue
     digits: str = ""
     """A number with a decimal point and no exponent, as written. It is exact, unlike the float in `value`."""
 
@@ -292,7 +294,7 @@ class Column(Node, frozen=True):
     header: str | None = None
 
 
-Options = tuple[tuple[str, Any], ...]
+Options = tuple[tuple[str, SqlValue], ...]
 
 
 class Create(Node, frozen=True):

@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streamlog.backends.connecting import connect
 from streamlog.client import serde
@@ -19,6 +19,15 @@ from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, format_of, uses_registry
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
+from streamlog.streams.rows.typedefs import (
+    AggregateState,
+    AnyStream,
+    AnyTable,
+    ComputeColumn,
+    OnError,
+    StreamOrTable,
+    Value,
+)
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
 
@@ -51,7 +60,7 @@ class Program:
         cluster: Cluster | None,
         *,
         exactly_once: bool,
-        on_error: Any,
+        on_error: OnError,
         dead_letters: str | None,
         commit_interval_ms: int,
         commit_records: int,
@@ -88,7 +97,7 @@ class Program:
         self.global_tables: list[GlobalTable] = []
         self.aggregates: dict[str, Aggregates] = {}
         """The aggregates of each store that holds any."""
-        self.results: dict[str, Callable[[list[Any]], list[Any]]] = {}
+        self.results: dict[str, ComputeColumn] = {}
         """The function that converts a store's states to results, if the two differ."""
         self.engine: Engine | None = None
         self.last_engine: Engine | None = None
@@ -152,7 +161,7 @@ class Program:
 
     def stream(
         self, node: Node, key_format: Format, value_format: Format | None, is_moved: bool = False
-    ) -> Stream[Any, Any]:
+    ) -> AnyStream:
         """Wrap a node's output in a `Stream`."""
         return Stream(self, node, key_format, value_format, is_moved)
 
@@ -162,12 +171,14 @@ class Program:
         key_format: Format,
         value_format: Format | None,
         windows: Windows | None = None,
-        results: Callable[[list[Any]], list[Any]] | None = None,
-    ) -> Table[Any, Any]:
+        results: ComputeColumn | None = None,
+    ) -> AnyTable:
         """Wrap the output of a node that emits table updates in a `Table`."""
         return Table(self, node, key_format, value_format, windows, results)
 
-    def grouped(self, of: Any, key: ColumnFunction | None, key_format: Format) -> Grouped[Any, Any]:
+    def grouped(
+        self, of: StreamOrTable, key: ColumnFunction | None, key_format: Format
+    ) -> Grouped[Value, Value]:
         """Group a stream or table by `key`, or by the record key if that is None."""
         return Grouped(of, key, key_format)
 
@@ -203,7 +214,7 @@ class Program:
         """Return the topic from which a store is restored."""
         return spec.source_topic or changelog_topic(self.name, spec.name)
 
-    def results_of(self, spec: StoreSpec) -> Callable[[list[Any]], list[Any]]:
+    def results_of(self, spec: StoreSpec) -> ComputeColumn:
         """Return the function that converts a store's states to results."""
         return self.results.get(spec.name, _unchanged)
 
@@ -273,5 +284,5 @@ class Program:
             engine.stop()
 
 
-def _unchanged(states: list[Any]) -> list[Any]:
+def _unchanged(states: list[AggregateState]) -> list[Value]:
     return states

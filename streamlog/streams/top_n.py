@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, cast
 
 import msgspec
 
@@ -15,6 +14,15 @@ from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, plain_name
+from streamlog.streams.rows.typedefs import (
+    AggregateState,
+    AnyStream,
+    AnyTable,
+    ComputeColumn,
+    Partial,
+    StreamOrTable,
+    Value,
+)
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.steps.aggregates import Aggregate
 from streamlog.streams.steps.distinct import distinct
@@ -23,10 +31,6 @@ from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.materialize import kept_as
 from streamlog.streams.steps.top_n import Ranking, results_of, top
 from streamlog.streams.tasks.store import WINDOW_MARK, split_key
-
-if TYPE_CHECKING:
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
 
 TOP_KEY: Final = b"top"
 """The key of a top-N of all records or rows."""
@@ -49,7 +53,7 @@ class TopArguments:
     def __repr__(self) -> str:
         return f"{'smallest' if self.smallest else 'largest'} {self.n} by {self.by}"
 
-    def ranking(self, compute: Callable[[list[Any]], list[Any]]) -> Ranking:
+    def ranking(self, compute: ComputeColumn) -> Ranking:
         """Return the ranking of rows, given the function that computes what they are compared by."""
         return Ranking(SortOrder(SortColumn(compute, is_descending=not self.smallest)), self.n)
 
@@ -72,16 +76,16 @@ class WindowTop(Aggregate):
     def __repr__(self) -> str:
         return f"top({self._arguments})"
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[Value]) -> list[Value]:
         return [values[index] for index in self._order.indexes(values)[: self._arguments.n]]
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return self.gather((state or []) + partial)
 
-    def combined(self, partial: Any, later: Any) -> Any:
+    def combined(self, partial: Partial, later: Partial) -> Partial:
         return self.join(partial, later)
 
-    def result(self, state: Any) -> Any:
+    def result(self, state: AggregateState) -> Value:
         return [value for _, value in state]
 
 
@@ -98,7 +102,7 @@ def _key_or_value(rows: RowBatch) -> Bytes:
     return written_keys([value if key is None else key for key, value in pairs])
 
 
-def _stored_format(of: Any) -> Format:
+def _stored_format(of: StreamOrTable) -> Format:
     format: Format | None = of.value_format
     if format is None:
         format = of.program.format("msgpack", "value")
@@ -108,8 +112,12 @@ def _stored_format(of: Any) -> Format:
 
 
 def top_of_groups(
-    of: Any, key: ColumnFunction | None, key_format: Format, arguments: TopArguments, store: str | None
-) -> Table[Any, Any]:
+    of: StreamOrTable,
+    key: ColumnFunction | None,
+    key_format: Format,
+    arguments: TopArguments,
+    store: str | None,
+) -> AnyTable:
     """Add a top-N for each group of a stream or table. If `key` is None, the groups are the record keys."""
     name = store or plain_name(f"top-{arguments}-of-{'key' if key is None else key}")
     grouping = GroupingRule(
@@ -119,7 +127,7 @@ def top_of_groups(
     return _top(of, grouping, key_format, arguments, arguments.by.of, name, is_moved, store is not None)
 
 
-def top_of_stream(stream: Stream[Any, Any], arguments: TopArguments, store: str | None) -> Table[Any, Any]:
+def top_of_stream(stream: AnyStream, arguments: TopArguments, store: str | None) -> AnyTable:
     """Add `stream.top(...)` to the topology."""
     name, key_format = store or plain_name(f"top-{arguments}"), stream.program.key_format(None)
     return _top(
@@ -134,7 +142,7 @@ def top_of_stream(stream: Stream[Any, Any], arguments: TopArguments, store: str 
     )
 
 
-def top_of_table(table: Table[Any, Any], arguments: TopArguments, store: str | None) -> Table[Any, Any]:
+def top_of_table(table: AnyTable, arguments: TopArguments, store: str | None) -> AnyTable:
     """Add `table.top(...)` to the topology."""
     if table.windows is not None and not isinstance(table.windows, TimeWindows):
         raise ConfigError(
@@ -170,22 +178,22 @@ def top_of_table(table: Table[Any, Any], arguments: TopArguments, store: str | N
 
 
 def _top(
-    of: Any,
+    of: StreamOrTable,
     grouping: GroupingRule,
     key_format: Format,
     arguments: TopArguments,
-    compute: Callable[[list[Any]], list[Any]],
+    compute: ComputeColumn,
     name: str,
     is_moved: bool,
     is_named: bool,
-) -> Table[Any, Any]:
+) -> AnyTable:
     program, ranking = of.program, arguments.ranking(compute)
     rows = regrouped(of, grouping, _stored_format(of), name if is_moved else None)
     if not rows.is_table:
         results = program.results[name] = partial(results_of, rows.format)
         node = top(rows, ranking, name, repr(arguments), key_format=key_format)
-        return program.table(node, key_format, None, results=results)  # type: ignore[no-any-return]
-    lifetime, windows = Lifetime(), of.windows
+        return program.table(node, key_format, None, results=results)
+    lifetime, windows = Lifetime(), cast(AnyTable, of).windows
     if windows is not None:
         lifetime = Lifetime(lambda groups, _: [split_key(group)[1] + windows.keep_ms for group in groups])
     table = program.table(
@@ -194,7 +202,7 @@ def _top(
     return kept_as(table, name) if is_named else table
 
 
-def decoded_keys(of: Any, keys: Bytes) -> list[Any]:
+def decoded_keys(of: StreamOrTable, keys: Bytes) -> list[Value]:
     """Decode the keys of a stream or table, without their windows."""
     if getattr(of, "windows", None) is not None:
         keys = [key and key.rpartition(WINDOW_MARK)[0] for key in keys]
@@ -202,7 +210,7 @@ def decoded_keys(of: Any, keys: Bytes) -> list[Any]:
     return decoded
 
 
-def distinct_of(stream: Stream[Any, Any], by: object, within: object, store: str | None) -> Stream[Any, Any]:
+def distinct_of(stream: AnyStream, by: object, within: object, store: str | None) -> AnyStream:
     """Add `stream.distinct(...)` to the topology."""
     if within is None:
         raise ConfigError(

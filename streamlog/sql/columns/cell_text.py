@@ -22,13 +22,14 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import STRING, SqlType, type_of
 from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of
+from streamlog.sql.typedefs import Parameters
 
 _ONLY_STRINGS = ("CONCAT", "CONCAT_WS", "REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
 """The functions in which any argument can be the string."""
 _STRING_AGGREGATES = ("STRING_AGG", "STRING_AGG_DISTINCT", "GROUP_CONCAT", "LISTAGG")
 
 
-def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Sequence[Any]) -> syntax.Query:
+def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Parameters) -> syntax.Query:
     """Rewrite a query to read the text of CSV cells where it expects strings.
 
     Args:
@@ -69,7 +70,7 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Se
 
 class _Rewriter:
     def __init__(
-        self, topics: Sequence[tuple[str, TopicSource]], excluded: set[str], parameters: Sequence[Any]
+        self, topics: Sequence[tuple[str, TopicSource]], excluded: set[str], parameters: Parameters
     ) -> None:
         self._topics, self._excluded, self._parameters = topics, excluded, parameters
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import CompiledExpression
@@ -29,6 +29,7 @@ from streamlog.sql.functions.types import (
     text_of,
     type_of_value,
 )
+from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
     from streamlog.sql.columns.compiler import Compiler
@@ -177,11 +178,11 @@ def is_parsed(function: str, type: SqlType) -> bool:
     return function in _PARSE_TIMES and type.is_from_text and not type.is_number
 
 
-def _string(value: Any) -> str | None:
+def _string(value: SqlValue) -> str | None:
     return None if value is None else text_of(value)
 
 
-def parse_constant(text: str, type: SqlType) -> Any:
+def parse_constant(text: str, type: SqlType) -> SqlValue:
     """Parse a string for comparison with the given type, or return None if it is invalid."""
     if type.name in MOMENTS:
         if type.name == "TIMESTAMP" and _PARTIAL_TIME.fullmatch(text):

@@ -62,6 +62,7 @@ from streamlog.sql.functions.types import (
 )
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in
+from streamlog.sql.typedefs import Parameters, SqlValue
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
 _NATIVE: Final = ("INTEGER", "BIGINT", "DOUBLE")
@@ -77,7 +78,7 @@ class Compiler:
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
-        self.names: dict[str, Any] = {}
+        self.names: dict[str, object] = {}
         self._locals: list[dict[str, str]] = []
         """The parameters of the lambdas that enclose the current expression."""
         self._calls: list[syntax.Call] = []
@@ -94,7 +95,7 @@ class Compiler:
         """
         return _PARTS[type(expression)](self, expression)
 
-    def loop(self, sources: Sequence[str], result: str) -> Callable[..., list[Any]]:
+    def loop(self, sources: Sequence[str], result: str) -> Callable[..., list[SqlValue]]:
         """Build a function that takes columns and evaluates an expression for each row.
 
         Args:
@@ -121,7 +122,7 @@ class Compiler:
             raise error_at(self.scope.text, 0, 1, "too many operators in one expression") from None
         return made
 
-    def value(self, given: Any) -> str:
+    def value(self, given: object) -> str:
         """Return Python source for a constant, binding it to a name unless it is None, a bool or an int."""
         if given is None or isinstance(given, (bool, int)):
             return repr(given)
@@ -498,8 +499,8 @@ class Compiler:
 
 
 def value_of(
-    text: str, expression: syntax.Expression, parameters: Sequence[Any], target: SqlType = UNKNOWN
-) -> Any:
+    text: str, expression: syntax.Expression, parameters: Parameters, target: SqlType = UNKNOWN
+) -> SqlValue:
     """Evaluate an expression that refers to no columns. If `target` has a DECIMAL, literals are exact.
 
     Raises:

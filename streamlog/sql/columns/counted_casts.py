@@ -10,6 +10,7 @@ from streamlog.sql import provenance, syntax
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
 from streamlog.sql.parsing.sql_text import written
+from streamlog.sql.typedefs import SqlValue
 
 PARSING_FUNCTIONS: Final = frozenset(
     {"PARSE_TIMESTAMP", "PARSE_DATE", "PARSE_TIME", "STRPTIME", "STRINGTOTIMESTAMP", "STRINGTODATE", "DATE"}
@@ -33,21 +34,23 @@ class Conversion:
             return f"CAST({written(node.operand)} AS {type_of(node.to)})"
         return written(node)
 
-    def cast(self, value: Any, type: SqlType, *inputs: Any) -> Any:
+    def cast(self, value: SqlValue, type: SqlType, *inputs: SqlValue) -> SqlValue:
         """Cast a value. `inputs` are the row's values in the columns."""
         result = cast(value, type)
         if value is not None and (result is None or (type.name in NESTED and loses_values(value, result))):
             self._fail(value, inputs)
         return result
 
-    def call(self, function: Callable[..., Any], arguments: Sequence[Any], *inputs: Any) -> Any:
+    def call(
+        self, function: Callable[..., SqlValue], arguments: Sequence[SqlValue], *inputs: SqlValue
+    ) -> SqlValue:
         """Call a parsing function. `inputs` are the row's values in the columns."""
         result = function(*arguments)
         if result is None and None not in arguments:
             self._fail(arguments[0], inputs)
         return result
 
-    def _fail(self, value: Any, inputs: Sequence[Any]) -> None:
+    def _fail(self, value: SqlValue, inputs: Sequence[Any]) -> None:
         if not self.count:
             self._first = value, inputs
         self.count += 1
@@ -61,7 +64,7 @@ class Conversion:
         report_nulls(self._name, count, value, position)
 
 
-def reported(results: list[Any], conversions: Sequence[Conversion]) -> list[Any]:
+def reported(results: list[SqlValue], conversions: Sequence[Conversion]) -> list[SqlValue]:
     """Report the failures of a loop's conversions, and return the loop's results."""
     for conversion in conversions:
         if conversion.count:

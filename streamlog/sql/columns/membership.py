@@ -12,6 +12,7 @@ from streamlog.sql.columns.compiler import Compiler
 from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.functions.operators import is_in
 from streamlog.sql.functions.types import BOOLEAN
+from streamlog.sql.typedefs import SqlValue
 
 _SAME_EQUALITY: Final[dict[type, tuple[type, ...]]] = {
     int: (int, float, Decimal),
@@ -25,7 +26,7 @@ _SAME_EQUALITY: Final[dict[type, tuple[type, ...]]] = {
 class InValues:
     """The constant values on the right of IN."""
 
-    def __init__(self, values: Iterable[Any]) -> None:
+    def __init__(self, values: Iterable[SqlValue]) -> None:
         by_type: dict[type, list[Any]] = {}
         for value in values:
             by_type.setdefault(type(value), []).append(value)
@@ -37,16 +38,16 @@ class InValues:
         self._lookups: dict[type, tuple[frozenset[Any], list[Any]]] = {}
 
     @property
-    def values(self) -> list[Any]:
+    def values(self) -> list[SqlValue]:
         """The values other than NULL."""
         return [value for some in self._by_type.values() for value in some]
 
     @property
-    def examples(self) -> list[Any]:
+    def examples(self) -> list[SqlValue]:
         """One value of each type, for type checking."""
         return [some[0] for some in self._by_type.values()]
 
-    def contains(self, value: Any, is_not: bool) -> bool | None:
+    def contains(self, value: SqlValue, is_not: bool) -> bool | None:
         """Evaluate `value [NOT] IN (...)`."""
         if value is None:
             return None if self._by_type or self._has_null else is_not
@@ -78,7 +79,7 @@ class InSet(syntax.Node, frozen=True):
 class SetCompiler(Compiler):
     """A compiler that uses `InValues` for evaluated subqueries and for lists of integers."""
 
-    def compile(self, expression: Any) -> CompiledExpression:
+    def compile(self, expression: syntax.Expression | InSet) -> CompiledExpression:
         if isinstance(expression, InSet):
             at, width = expression.at, expression.width
             examples = tuple(

@@ -19,7 +19,6 @@ from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.membership import InSet, SetCompiler
 from streamlog.sql.columns.scope import CompiledExpression, Scope, ScopeColumn
 from streamlog.sql.columns.sort import representatives
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.vectors import masked
 from streamlog.sql.formats.inference import exact_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
@@ -35,6 +34,7 @@ from streamlog.sql.parsing.tree_transforms import (
     parts_of,
     shape,
 )
+from streamlog.sql.typedefs import Block, Column, Fingerprint, Parameters, SqlValue
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.steps.aggregates import Aggregate
 
@@ -86,7 +86,7 @@ class ExpressionEvaluator:
         self,
         text: str,
         columns: Mapping[str, SqlType],
-        parameters: Sequence[Any],
+        parameters: Parameters,
         source: str | None = None,
         named: Mapping[str, Named] | None = None,
     ) -> None:
@@ -135,7 +135,7 @@ class ExpressionEvaluator:
         named = {**self.named, **{name: (None, name) for name in columns}}
         return ExpressionEvaluator(self._text, {**self._columns, **columns}, self._parameters, named=named)
 
-    def constant(self, expression: syntax.Expression) -> Any:
+    def constant(self, expression: syntax.Expression) -> SqlValue:
         """Return the value of a literal or parameter, or None for any other expression."""
         return SetCompiler(self.scope()).constant(expression)
 
@@ -154,7 +154,7 @@ class ExpressionEvaluator:
             known = self._used[id(expression)] = expression, self.used([expression])
         return known[1]
 
-    def identity(self, node: syntax.Node) -> Any:
+    def identity(self, node: syntax.Node) -> Fingerprint:
         """Return a key that is equal for expressions that differ only in how they qualify their columns."""
         scope = self.scope()
 
@@ -165,16 +165,14 @@ class ExpressionEvaluator:
 
         return shape(changed(node, resolved))
 
-    def bind(self, parameters: Sequence[Any]) -> None:
+    def bind(self, parameters: Parameters) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the previous values."""
         self._parameters, self._scope = parameters, None
         values = {f"p{number}": value for number, value in enumerate(parameters)}
         for loop in self._loops.values():
             loop.__globals__.update(values)
 
-    def compute(
-        self, expression: syntax.Expression, block: Mapping[str, Sequence[Any]], count: int
-    ) -> Sequence[Any]:
+    def compute(self, expression: syntax.Expression, block: Mapping[str, Column], count: int) -> Column:
         """Evaluate an expression for each row of a block."""
         names = self.used_by(expression)
         if isinstance(expression, syntax.Name) and names:
@@ -194,9 +192,7 @@ class ExpressionEvaluator:
             at, width = expression.at, expression.width
             raise error_at(self._text, at, width, f"cannot evaluate this expression: {error}") from error
 
-    def mask(
-        self, condition: syntax.Expression, block: Mapping[str, Sequence[Any]], count: int
-    ) -> Sequence[Any]:
+    def mask(self, condition: syntax.Expression, block: Mapping[str, Column], count: int) -> Column:
         """Evaluate a condition for each row of a block. A value that is not a boolean counts as false."""
         values = self.compute(condition, block, count)
         return values if is_predicate(condition) else [value is True for value in values]
@@ -223,7 +219,7 @@ class AggregateCall(msgspec.Struct):
     aggregate: Aggregate
     arguments: tuple[syntax.Expression, ...]
     type: SqlType
-    constants: tuple[Any, ...] = ()
+    constants: tuple[SqlValue, ...] = ()
     takes_numbers: bool = False
     """Whether non-numeric values are ignored."""
     types: tuple[SqlType, ...] = ()
@@ -233,7 +229,7 @@ class AggregateCall(msgspec.Struct):
 class Plan:
     """A validated query: its result columns, and the groups and aggregates that they are computed from."""
 
-    def __init__(self, text: str, query: syntax.Query, table: QueryInput, parameters: Sequence[Any]) -> None:
+    def __init__(self, text: str, query: syntax.Query, table: QueryInput, parameters: Parameters) -> None:
         """Validate and plan a query, raising `SqlError` if it is invalid."""
         self.text, self.query = text, query
         source = query.source.alias or query.source.name
@@ -471,7 +467,7 @@ class Plan:
 
 
 def follow(
-    text: str, query: syntax.Query, table: QueryInput, parameters: Sequence[Any]
+    text: str, query: syntax.Query, table: QueryInput, parameters: Parameters
 ) -> tuple[list[str], Callable[[], Generator[Row, None, None]]]:
     """Plan a push query that reads directly from its source.
 

@@ -24,6 +24,7 @@ from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import TIMESTAMP
 from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.typedefs import SqlValue
 
 END: Final = 1 << 63
 Ranges = list[tuple[int, int]]
@@ -165,7 +166,7 @@ def _constant(expression: syntax.Expression, rows: ExpressionEvaluator) -> Any:
         return None
 
 
-def _span(value: Any, operand: syntax.Expression) -> tuple[int, int] | None:
+def _span(value: SqlValue, operand: syntax.Expression) -> tuple[int, int] | None:
     """Return the integers just below and above a bound, which are equal if it is an integer, or else None."""
     if isinstance(value, str) and (not isinstance(operand, syntax.Name) or operand.name.lower() == "rowtime"):
         value = parse_constant(value, TIMESTAMP)

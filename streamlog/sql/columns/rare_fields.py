@@ -25,11 +25,12 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.ranges import EVERYTHING, Ranges, union
 from streamlog.sql.columns.scan import read_ranges, selected
 from streamlog.sql.columns.sort import representatives
-from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.formats.inference import WHOLE
 from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.typedefs import Block
 
 T = TypeVar("T")
 SEARCHED_MAX: Final = 100_000

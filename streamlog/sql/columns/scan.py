@@ -21,8 +21,9 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, union
-from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.types import SqlType
+from streamlog.sql.typedefs import Block
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer

@@ -13,6 +13,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import OF_RECORDS
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
+from streamlog.sql.typedefs import Parameters
 
 
 class ParameterValues(list[Any]):
@@ -36,7 +37,7 @@ class Scope:
     """The columns visible to a query, looked up by case-insensitive name and optional source name."""
 
     def __init__(
-        self, text: str, columns: Sequence[tuple[str | None, ScopeColumn]], parameters: Sequence[Any] = ()
+        self, text: str, columns: Sequence[tuple[str | None, ScopeColumn]], parameters: Parameters = ()
     ) -> None:
         self.text = text
         self.parameters = parameters

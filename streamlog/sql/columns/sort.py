@@ -13,11 +13,12 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.vectors import is_known_uniform
 from streamlog.sql.functions.identity import are_several, kinds_of, written_out
 from streamlog.sql.functions.timestamps import to_timestamp
+from streamlog.sql.typedefs import Column, SqlValue
 
 _SHORT_STRING: Final = 100
 
 
-def representatives(column: Sequence[Any]) -> Sequence[Any]:
+def representatives(column: Column) -> Column:
     """Return values that have the types of a column's values, which is a single value for most columns.
 
     Without the C extension, joining strings or adding numbers is several times faster than checking each type. A
@@ -36,7 +37,7 @@ def representatives(column: Sequence[Any]) -> Sequence[Any]:
     return column
 
 
-def ordered(columns: Sequence[Sequence[Any]], how: Sequence[syntax.Order]) -> list[int]:
+def ordered(columns: Sequence[Column], how: Sequence[syntax.Order]) -> list[int]:
     """Return the row indexes in sorted order. The sort is stable, and NaN is greater than every other value."""
     rows = list(range(len(columns[0])))
     for column, order in reversed(list(zip(columns, how, strict=True))):
@@ -57,7 +58,7 @@ def ordered(columns: Sequence[Sequence[Any]], how: Sequence[syntax.Order]) -> li
     return rows
 
 
-def _rank(value: Any) -> tuple[str, Any]:
+def _rank(value: SqlValue) -> tuple[str, Any]:
     """Return a sort key for mixed types that orders by type and then by value, numbers before strings."""
     if isinstance(value, (int, float, Decimal)):
         return "number", value
@@ -76,7 +77,7 @@ class GroupKeys:
         self._values: list[dict[Any, Any]] = [{} for _ in is_written_out]
         """For each column, the last original value seen for each serialized key."""
 
-    def of(self, columns: Sequence[Sequence[Any]], count: int, is_plain: bool = False) -> list[Any]:
+    def of(self, columns: Sequence[Column], count: int, is_plain: bool = False) -> list[Any]:
         """Return the grouping keys of a block of rows.
 
         Args:
@@ -89,7 +90,7 @@ class GroupKeys:
             return found[0] if isinstance(found[0], list) else list(found[0])
         return list(zip(*found, strict=True)) if found else [()] * count
 
-    def _column(self, number: int, column: Sequence[Any]) -> Sequence[Any]:
+    def _column(self, number: int, column: Column) -> Column:
         kinds = kinds_of(representatives(column))
         self._kinds[number] |= kinds
         if not self._is_written_out[number] and kinds.isdisjoint((list, dict)):
@@ -106,13 +107,13 @@ class GroupKeys:
         is_mixed = list(map(are_several, self._kinds))
         return GroupKeys(is_mixed) if any(is_mixed) and is_mixed != self._is_written_out else None
 
-    def values(self, number: int, keys: Sequence[Any]) -> Sequence[Any]:
+    def values(self, number: int, keys: Column) -> Column:
         """Return the original values of column `number`, given that column's component of each key."""
         known = self._values[number]
         return [known.get(key, key) for key in keys] if known else keys
 
 
-def keys_of(columns: Sequence[Sequence[Any]], count: int) -> list[tuple[Any, ...]]:
+def keys_of(columns: Sequence[Column], count: int) -> list[tuple[SqlValue, ...]]:
     """Return the grouping key of each row, for input that is available as a single block."""
     keys = GroupKeys([False] * len(columns))
     found = keys.of(columns, count)

@@ -46,9 +46,11 @@ from streamlog.sql.formats.sample_warnings import SampleWarnings
 from streamlog.sql.formats.value_formats import JsonValues, LineValues, Report, ValueDecoder
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
 from streamlog.streams.rows.topology import SourceNode
+from streamlog.streams.rows.typedefs import AnyStream
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -60,8 +62,6 @@ if TYPE_CHECKING:
     from streamlog.streams.stream import Stream
 
 
-Block = dict[str, Sequence[Any]]
-"""Columns by name, all of the same length."""
 Read = Callable[[set[str]], Iterator[Columns]]
 """Yields records with the given fields."""
 
@@ -397,7 +397,7 @@ class TopicSource:
         matches = (column for column in self.columns if column.lower() == name.lower())
         return name if name in self.columns else next(matches, name)
 
-    def _times(self, event_time: EventTime, part: Columns) -> tuple[Sequence[Any], list[Any]]:
+    def _times(self, event_time: EventTime, part: Columns) -> tuple[Column, list[Any]]:
         """Return the values of the time column, and each record's event time or None."""
         name = self._time_column(event_time)
         if name in self.columns:
@@ -464,7 +464,7 @@ class TopicSource:
         """Return the names of the headers that may hold the schema ids of the keys and values."""
         return [f"__{part}_schema_id" for part in self._parts_with_schemas]
 
-    def _report(self, part: Columns, what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
+    def _report(self, part: Columns, what: str, indexes: Sequence[int], given: Column) -> None:
         """Report the values at `indexes` as NULL, unless an earlier pass over the records has."""
         subject, _, detail = what.partition(" (") if what.startswith("the ") else (what, "", "")
         conversion = f"{subject} of {self.name}" + (f" ({detail}" if detail else "")
@@ -479,7 +479,7 @@ class TopicSource:
 
     # -- persistent and push queries ---------------------------------------------------------------------
 
-    def stream(self, app: Streams, event_time: EventTime | None) -> Stream[Any, Any]:
+    def stream(self, app: Streams, event_time: EventTime | None) -> AnyStream:
         """Return the topic as a stream of raw records, with the given event time."""
         if id_headers := self._id_headers():  # the results must not inherit them
             app.program.id_headers.setdefault(self.name, set()).update(id_headers)
@@ -500,7 +500,7 @@ class TopicSource:
         converted._use(replace(self._layout, keys=keys))
         return converted
 
-    def rows_as(self, row: type[Any], names: Sequence[str]) -> Format | None:
+    def rows_as(self, row: type[RowStruct], names: Sequence[str]) -> Format | None:
         """Return a format that decodes the named fields directly into `row`, if the values allow it."""
         values = self._layout.values
         if not isinstance(values, JsonValues):
@@ -527,5 +527,5 @@ class TopicSource:
         return self._decode(part, names, report)
 
 
-def _ignore(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:
+def _ignore(what: str, indexes: Sequence[int], given: Column) -> None:
     """Discard a report of NULLs."""

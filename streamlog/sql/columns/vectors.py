@@ -8,6 +8,8 @@ from itertools import compress
 from typing import Any
 
 from streamlog._native import speedups
+from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.streams.rows.typedefs import Key
 
 _masked = getattr(speedups, "masked", None)
 _append_by_key = getattr(speedups, "append_by_key", None)
@@ -15,14 +17,14 @@ _is_uniform = getattr(speedups, "is_uniform", None)
 _operate = getattr(speedups, "operate", None)
 
 
-def masked(column: Sequence[Any], mask: Sequence[Any]) -> list[Any]:
+def masked(column: Column, mask: Column) -> list[SqlValue]:
     """Return the values for which `mask` is true."""
     kept: list[Any] | None = None if _masked is None else _masked(column, mask)
     return list(compress(column, mask)) if kept is None else kept
 
 
 def append_by_key(
-    lists: defaultdict[Any, list[Any]], keys: Sequence[Any], column: Sequence[Any], direction: int = 0
+    lists: defaultdict[Key, list[SqlValue]], keys: Sequence[Key], column: Column, direction: int = 0
 ) -> None:
     """Append each value of a column to the list of its key.
 
@@ -32,12 +34,12 @@ def append_by_key(
         deque(map(list.append, map(lists.__getitem__, keys), column), 0)
 
 
-def is_known_uniform(column: Sequence[Any]) -> bool:
+def is_known_uniform(column: Column) -> bool:
     """Return True only if a column has just strings, just integers or just floats other than NaN."""
     return _is_uniform is not None and bool(_is_uniform(column))
 
 
-def operate(sign: str, left: Any, right: Any) -> list[Any] | None:
+def operate(sign: str, left: Column | float, right: Column | float) -> list[SqlValue] | None:
     """Apply a Python operator to columns of numbers, or return None if the caller must do so row by row.
 
     One of the operands can be a number instead of a column.

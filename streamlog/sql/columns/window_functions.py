@@ -28,17 +28,18 @@ from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_o
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
 from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import col
 
 
 class WindowPartition(msgspec.Struct):
     """The rows of one window partition, in sort order."""
 
-    arguments: list[list[Any]]
+    arguments: list[list[SqlValue]]
     """The values of each argument."""
     peers: list[int]
     """For each row, the index of its first peer (the first row with the same sort key)."""
-    order: Sequence[Any] = ()
+    order: Column = ()
     """For RANGE with an offset, the ORDER BY value of each row."""
 
     def __len__(self) -> int:
@@ -55,7 +56,7 @@ def _shifted(sign: int) -> Callable[[WindowPartition], list[Any]]:
     return shift
 
 
-def _integer(value: Any) -> int:
+def _integer(value: SqlValue) -> int:
     """Return the value if it is an integer, or raise `ValueError`."""
     if type(value) is not int:
         raise ValueError(f"expected an integer, not {value!r:.80}")
@@ -79,7 +80,7 @@ def _ntile(part: WindowPartition) -> list[int]:
     ]
 
 
-FUNCTIONS: Final[dict[str, tuple[Callable[[WindowPartition], list[Any]], SqlType | None, int, int]]] = {
+FUNCTIONS: Final[dict[str, tuple[Callable[[WindowPartition], list[SqlValue]], SqlType | None, int, int]]] = {
     "ROW_NUMBER": (lambda part: list(range(1, len(part) + 1)), BIGINT, 0, 0),
     "RANK": (lambda part: [first + 1 for first in part.peers], BIGINT, 0, 0),
     "DENSE_RANK": (_dense_rank, BIGINT, 0, 0),
@@ -115,7 +116,7 @@ def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
     return about.returns if isinstance(about.returns, SqlType) else about.returns(types)
 
 
-def over(node: syntax.Over, compute: Callable[[syntax.Expression], Sequence[Any]], count: int) -> list[Any]:
+def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], count: int) -> list[SqlValue]:
     """Evaluate a window function for each row.
 
     Args:
@@ -189,14 +190,14 @@ def _ranges(
     return frames
 
 
-def _position(value: Any) -> Any:
+def _position(value: SqlValue) -> Any:
     """Return a number unchanged, and a date or timestamp as milliseconds."""
     if isinstance(value, (date, str)):
         return (to_timestamp(value) - EPOCH) / timedelta(milliseconds=1)
     return value
 
 
-def _type_of_column(column: Sequence[Any]) -> SqlType:
+def _type_of_column(column: Column) -> SqlType:
     """Return the type that the values of a column have in common, or ANY if they have none."""
     examples = {type(value): value for value in column if value is not None}
     types = [type_of_value(value) for value in examples.values()]

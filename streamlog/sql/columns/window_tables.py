@@ -11,11 +11,11 @@ from typing import Any, Final
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, QueryInput
 from streamlog.sql.columns.sort import keys_of
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import ANY, TIMESTAMP, SqlType
 from streamlog.sql.lexer import error_at
+from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.windows import TimeWindows
 
@@ -34,7 +34,7 @@ def check_time(text: str, time: syntax.Expression, rows: ExpressionEvaluator) ->
         raise error_at(text, time.at, time.width, message)
 
 
-def window_starts(times: Sequence[Any], window: syntax.Window) -> tuple[list[int] | None, list[int]]:
+def window_starts(times: Column, window: syntax.Window) -> tuple[list[int] | None, list[int]]:
     """Assign times in milliseconds to tumbling or hopping windows.
 
     Returns:
@@ -55,7 +55,7 @@ def bound_offset_ms(name: str, window: syntax.Window) -> int:
     return window.size_ms - (name == BOUNDS[2])
 
 
-def bound_column(name: str, times: Sequence[int], window: syntax.Window) -> list[Any]:
+def bound_column(name: str, times: Sequence[int], window: syntax.Window) -> list[SqlValue]:
     """Compute one of `BOUNDS` or `WINDOW_COLUMNS` from the times that `bound_offset_ms` refers to."""
     offset_ms, convert = bound_offset_ms(name, window), _timestamp if name in BOUNDS else int
     values = {time: convert(time + offset_ms) for time in set(times)}
@@ -74,9 +74,7 @@ class WindowTable:
 
     named = None
 
-    def __init__(
-        self, text: str, table: QueryInput, window: syntax.Window, parameters: Sequence[Any]
-    ) -> None:
+    def __init__(self, text: str, table: QueryInput, window: syntax.Window, parameters: Parameters) -> None:
         """Validate the call.
 
         Raises:

@@ -27,6 +27,7 @@ import msgspec
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import ANY, DOUBLE, NESTED, TEMPORAL, SqlType, cast, loses_values
+from streamlog.sql.typedefs import Column, SqlValue
 
 NUMBERS: Final = {"INTEGER": ">i", "BIGINT": ">q", "DOUBLE": ">d"}
 """The `struct` formats of Kafka's numeric serializers."""
@@ -53,7 +54,7 @@ def can_be_field(name: str) -> bool:
 # -- bytes to Python values ------------------------------------------------------------------------------
 
 
-def strings(column: Sequence[bytes | None]) -> list[Any]:
+def strings(column: Sequence[bytes | None]) -> list[SqlValue]:
     """Decode values as UTF-8. Values that are not valid UTF-8 remain bytes."""
     try:
         return [None if value is None else value.decode() for value in column]
@@ -68,7 +69,7 @@ def _string(data: bytes) -> str | bytes:
         return data
 
 
-def json_values(column: Sequence[bytes | None], is_exact: bool = False) -> list[Any]:
+def json_values(column: Sequence[bytes | None], is_exact: bool = False) -> list[SqlValue]:
     """Decode values as JSON, with `INVALID` for those that are not. If `is_exact`, fractions are Decimals."""
     try:
         return list(map(_decode_exactly if is_exact else _decode, column))  # type: ignore[arg-type]
@@ -76,7 +77,7 @@ def json_values(column: Sequence[bytes | None], is_exact: bool = False) -> list[
         return [None if data is None else json_value(data, is_exact) for data in column]
 
 
-def json_value(data: bytes, is_exact: bool = False) -> Any:
+def json_value(data: bytes, is_exact: bool = False) -> SqlValue:
     """Decode one value like `json_values`. NaN and Infinity are accepted, as Python's `json` writes them."""
     try:
         return _decode_exactly(data) if is_exact else _decode(data)
@@ -92,7 +93,7 @@ def json_value(data: bytes, is_exact: bool = False) -> Any:
         return INVALID
 
 
-def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False) -> Sequence[Any]:
+def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False) -> Column:
     """Decode byte strings that each hold a single value.
 
     Args:
@@ -121,7 +122,7 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
     return identifying(values, type)
 
 
-def json_or_string(data: bytes | None, is_exact: bool = False) -> Any:
+def json_or_string(data: bytes | None, is_exact: bool = False) -> SqlValue:
     """Decode a value as JSON, falling back to plain text."""
     if data is None:
         return None
@@ -132,14 +133,14 @@ def json_or_string(data: bytes | None, is_exact: bool = False) -> Any:
 # -- Python values to SQL types --------------------------------------------------------------------------
 
 
-def conformed(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+def conformed(column: Column, type: SqlType) -> Column:
     """Cast values to a declared type. Return `column` itself if they all have that type."""
     if type.name == ANY or set(map(_type_of, column)) <= {_PYTHON.get(type.name), NoneType}:
         return column
     return [cast(value, type) for value in column]
 
 
-def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
+def identifying(column: Column, to: SqlType) -> Column:
     """Convert key values to a type. Keys identify rows, so 5.5 and '5.5' are not truncated to integers."""
     found = conformed(column, to)
     if found is column or to.name not in ("INTEGER", "BIGINT"):
@@ -150,18 +151,18 @@ def identifying(column: Sequence[Any], to: SqlType) -> Sequence[Any]:
     ]
 
 
-def _untruncated(value: Any, integer: int) -> int | float:
+def _untruncated(value: SqlValue, integer: int) -> int | float:
     """Return `integer` if it equals the original value, or else the original value as a float."""
     number = Decimal(value.strip()) if isinstance(value, str) else value
     return integer if number == integer else float(number)
 
 
-def from_json(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+def from_json(column: Column, type: SqlType) -> Column:
     """Convert decoded JSON values to a declared type."""
     return conformed(unpacked(column, type), type)
 
 
-def from_cells(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+def from_cells(column: Column, type: SqlType) -> Column:
     """Convert strings, such as the cells of delimited text, to a declared type. Nested values are JSON."""
     if type.name in TEMPORAL:
         column = [
@@ -175,12 +176,12 @@ def from_cells(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
     return from_json(column, type)
 
 
-def unpacked(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+def unpacked(column: Column, type: SqlType) -> Column:
     """Decode the forms that differ from those of CAST: base64 for BYTES, and numbers for DATE and TIME."""
     return [_unpacked(value, type) for value in column] if type.contains("BYTES", "DATE", "TIME") else column
 
 
-def _unpacked(value: Any, type: SqlType) -> Any:
+def _unpacked(value: SqlValue, type: SqlType) -> SqlValue:
     if type.name == "BYTES" and isinstance(value, str):
         try:
             return b64decode("".join(value.split()), validate=True)  # Some encoders wrap lines.
@@ -197,7 +198,7 @@ def _unpacked(value: Any, type: SqlType) -> Any:
     return value
 
 
-def from_number(value: Any, type: SqlType) -> Any:
+def from_number(value: SqlValue, type: SqlType) -> SqlValue:
     """Convert a number to a DATE or TIME, or to None if it is out of range. Other values are unchanged."""
     if isinstance(value, bool) or not isinstance(value, (int, float, Decimal)) or value != value:
         return value
@@ -211,7 +212,7 @@ def from_number(value: Any, type: SqlType) -> Any:
         return None
 
 
-def losses(given: Sequence[Any], converted: Sequence[Any], type: SqlType) -> list[int]:
+def losses(given: Column, converted: Column, type: SqlType) -> list[int]:
     """Return the indexes of the values that a conversion turned into NULL, entirely or in part.
 
     An empty string is a missing value rather than a loss.

@@ -5,7 +5,7 @@ Pull, push and persistent queries share this conversion, and all of them skip a 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
@@ -16,6 +16,7 @@ from streamlog._native import speedups
 from streamlog.errors import InvalidTimestampError
 from streamlog.sql.functions.date_patterns import java_parse
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.batch import has_none, types_in
 from streamlog.streams.rows.event_time import LAST_MS, EventTimes, TimeRule
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
 _MS = timedelta(milliseconds=1)
 _epoch_ms = getattr(speedups, "epoch_ms", None)
-ReadTimes = Callable[["Columns"], tuple[Sequence[Any], list[Any]]]
+ReadTimes = Callable[["Columns"], tuple[Column, list[Any]]]
 """Returns the values of the time column, and each record's event time or None."""
 
 
@@ -36,7 +37,7 @@ class EventTime(msgspec.Struct, frozen=True):
     """The Java date pattern of a string column. Without one, strings are in ISO 8601 format."""
 
 
-def milliseconds(column: Sequence[Any], pattern: str | None = None) -> list[Any]:
+def milliseconds(column: Column, pattern: str | None = None) -> list[Any]:
     """Convert values to milliseconds since the epoch, or to None if they are not times from 1970 to 9999."""
     found: list[Any] | None = None if _epoch_ms is None or pattern is not None else _epoch_ms(column)
     if found is not None:
@@ -52,7 +53,7 @@ def milliseconds(column: Sequence[Any], pattern: str | None = None) -> list[Any]
     return [parsed[value] if type(value) is str else _milliseconds(value, pattern) for value in column]
 
 
-def _milliseconds(value: Any, pattern: str | None) -> int | None:
+def _milliseconds(value: SqlValue, pattern: str | None) -> int | None:
     if isinstance(value, bool) or not isinstance(value, (int, float, Decimal, str, date)):
         return None
     try:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
 from types import NoneType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -32,6 +31,7 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.typedefs import Column, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -158,7 +158,7 @@ class Inference:
         return found if has_few and (found.is_number or found.name in TEMPORAL) else STRING
 
 
-def _widened(known: SqlType | None, value: Any) -> SqlType | None:
+def _widened(known: SqlType | None, value: SqlValue) -> SqlType | None:
     """Widen the inferred type of a column to include another value."""
     if value is None:
         return known
@@ -171,7 +171,7 @@ def _widened(known: SqlType | None, value: Any) -> SqlType | None:
     return TIMESTAMP if known.name in MOMENTS and found.name in MOMENTS else UNKNOWN
 
 
-def exact_type(column: Sequence[Any], expected: SqlType) -> tuple[SqlType, bool]:
+def exact_type(column: Column, expected: SqlType) -> tuple[SqlType, bool]:
     """Return the actual type of a column in one block, and whether the column contains NULL."""
     if isinstance(column, range):
         return BIGINT, False

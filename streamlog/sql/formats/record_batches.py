@@ -12,6 +12,7 @@ from streamlog.columns import Columns
 from streamlog.sql.formats.column_decoders import losses, plain, strings
 from streamlog.sql.formats.value_formats import Report, column_name
 from streamlog.sql.functions.types import SqlType
+from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue.keys import KeyLayout
@@ -60,7 +61,7 @@ def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
     return Columns(part.topic, part.partition, *selected)
 
 
-def metadata_column(part: Columns, field: str) -> Sequence[Any]:
+def metadata_column(part: Columns, field: str) -> Column:
     """Return the keys, headers, partition, offsets or timestamps of records as a column."""
     if field == "key":
         return strings(part.keys or ())
@@ -74,9 +75,7 @@ def metadata_column(part: Columns, field: str) -> Sequence[Any]:
     return part.offsets if field == "offset" else part.timestamps or ()
 
 
-def header_column(
-    part: Columns, column: str, name: str | None, type: SqlType, report: Report
-) -> Sequence[Any]:
+def header_column(part: Columns, column: str, name: str | None, type: SqlType, report: Report) -> Column:
     """Return each record's last header called `name`, or all its headers if `name` is None."""
     every = part.headers or ()
     if name is None:

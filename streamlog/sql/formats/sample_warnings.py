@@ -5,13 +5,13 @@ Each problem is reported once per statement, with the first record that has it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streamlog.client.rows import ResultWarning
 from streamlog.sql.execution import warn
 from streamlog.sql.formats.value_formats import JsonValues
 from streamlog.sql.functions.types import UNKNOWN, SqlType
+from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -42,7 +42,7 @@ class SampleWarnings:
                 self._warn(name, problem, part, index, "")
                 return
 
-    def check_cells(self, name: str, expected: SqlType, column: Sequence[Any], part: Columns) -> None:
+    def check_cells(self, name: str, expected: SqlType, column: Column, part: Columns) -> None:
         """Warn if a column of numbers, dates or times read from CSV has a cell that remained a string."""
         if name in self._reported or str not in set(map(type, column)):
             return

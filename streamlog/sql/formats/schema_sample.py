@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -10,6 +10,7 @@ from streamlog.schemas.decoding import Group, may_be_registered
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.formats.schema_values import SchemaValues, columns_of, decoded_or_text
+from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -49,6 +50,6 @@ class SchemaSample:
             return None
         return SchemaValues(self._registry, self._topic, columns_of(schema.shape), schema)
 
-    def keys(self, part: Columns) -> list[Any]:
+    def keys(self, part: Columns) -> list[SqlValue]:
         """Decode the keys of a batch."""
         return decoded_or_text(self._registry, part.keys or (), part.headers, is_key=True)

@@ -24,6 +24,7 @@ from streamlog.sql.formats.value_formats import Report, ValueDecoder
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH, in_utc
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
+from streamlog.sql.typedefs import Column, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -64,7 +65,7 @@ def columns_of(shape: TypeShape) -> dict[str, SqlType]:
     return {field.name: type_of_shape(field.shape) for field in shape.fields}
 
 
-def sql_value(value: Any) -> Any:
+def sql_value(value: SqlValue) -> SqlValue:
     """Convert the timestamps and UUIDs within a decoded value to the forms that SQL uses."""
     if isinstance(value, dict):
         return {name: sql_value(element) for name, element in value.items()}
@@ -75,7 +76,7 @@ def sql_value(value: Any) -> Any:
 
 def decoded_or_text(
     registry: Registry, column: Sequence[bytes | None], headers: Sequence[Headers] | None, is_key: bool
-) -> list[Any]:
+) -> list[SqlValue]:
     """Decode entire keys or values. Those that are not registered data become strings."""
     found = strings(column)
     for _, rows, values in registry.decoder.column(column, headers, is_key=is_key, is_typed=True).groups:
@@ -105,7 +106,7 @@ class SchemaValues(ValueDecoder):
     def fields(self, name: str) -> set[str]:
         return {"value", "headers"}
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         values = part.values or []
         groups, failures = self.registry.decoder.column(values, part.headers, is_typed=True)
         if groups and self._schema is None:
@@ -154,9 +155,7 @@ class SchemaValues(ValueDecoder):
             report(f"the value ({problem})", rows, values)
         return objects
 
-    def _column(
-        self, name: str, group: Group, stored: Sequence[bytes | None], report: Report
-    ) -> Sequence[Any]:
+    def _column(self, name: str, group: Group, stored: Sequence[bytes | None], report: Report) -> Column:
         """Return one column of the values that one schema has written."""
         written, values, type = group.writer.codec.shape, group.values, self.columns[name]
         if not self._is_wrapped or (written.kind != "record" and len(self.columns) == 1):
@@ -188,7 +187,7 @@ class SchemaValues(ValueDecoder):
         convert = from_json if is_json else conformed
         return self._converted(name, column, convert, _at(group.rows, stored, report))
 
-    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+    def entire(self, values: list[bytes | None], report: Report) -> Column:
         return decoded_or_text(self.registry, values, None, is_key=False)
 
 

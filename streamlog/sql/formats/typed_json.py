@@ -15,6 +15,7 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.types import DECIMAL, EXACT, SqlType
+from streamlog.sql.typedefs import Column
 
 _KINDS: Final = {
     "STRING": "s",
@@ -37,7 +38,7 @@ def is_supported(names: Sequence[str], types: Mapping[str, SqlType]) -> bool:
 
 def typed_columns(
     values: list[bytes | None], names: Sequence[str], types: Mapping[str, SqlType]
-) -> list[Sequence[Any]] | None:
+) -> list[Column] | None:
     """Return the named fields as columns of their types, or None if the fast path does not apply."""
     if not is_supported(names, types):
         return None

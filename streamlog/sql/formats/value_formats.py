@@ -29,12 +29,13 @@ from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import in_utc, to_timestamp
 from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, SqlType
+from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
 
-Report = Callable[[str, Sequence[int], Sequence[Any]], None]
+Report = Callable[[str, Sequence[int], Column], None]
 """Takes the name of a conversion, the indexes of the values that it turned into NULL, and all its inputs."""
 _COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
 """ANSI color escape sequences."""
@@ -64,21 +65,21 @@ class ValueDecoder:
         """Return the record fields that are needed to decode a column."""
         return {"value"}
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         """Decode the named columns, and report the values that become NULL."""
         return []
 
-    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+    def entire(self, values: list[bytes | None], report: Report) -> Column:
         """Decode the entire values, for the `rowvalue` column."""
         return strings(values)
 
     def _converted(
         self,
         name: str,
-        given: Sequence[Any],
+        given: Column,
         convert: Callable[[Sequence[Any], SqlType], Sequence[Any]],
         report: Report,
-    ) -> Sequence[Any]:
+    ) -> Column:
         type = self.columns[name]
         converted = convert(given, type)
         if failed := losses(given, converted, type):
@@ -97,7 +98,7 @@ class LineValues(ValueDecoder):
     def fields(self, name: str) -> set[str]:
         return {"value", "timestamp"} if name == "time" else {"value"}
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         times_ms = part.timestamps or [0] * len(part)
         lines = _lines(part.values or [])
         return list(log_lines.read(lines, self.format, names, times_ms, partial(report, _AMBIGUOUS_DATE)))
@@ -144,7 +145,7 @@ class JsonValues(ValueDecoder):
         """Return whether CSV cells are converted for this column."""
         return self.has_cell_types and self.columns[name].name not in ("STRING", "BYTES", *NESTED)
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         values = part.values or []
         if self._is_declared and not any(part.headers or ()):
             typed = typed_columns(values, names, self.columns)
@@ -165,7 +166,7 @@ class JsonValues(ValueDecoder):
                 block[name] = self._converted(name, block[name], from_json, report)
         return [block[name] for name in names]
 
-    def _typed_cells(self, name: str, cells: Sequence[Any], headers: Sequence[Headers]) -> Sequence[Any]:
+    def _typed_cells(self, name: str, cells: Column, headers: Sequence[Headers]) -> Column:
         """Convert the cells of a column according to each record's header."""
         if headers.count(headers[0]) == len(headers):
             convert = _converter(types_of(headers[0]), name, self._is_declared)
@@ -181,7 +182,7 @@ class JsonValues(ValueDecoder):
             return [float(value) if type(value) is Decimal else value for value in column]
         return column
 
-    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+    def entire(self, values: list[bytes | None], report: Report) -> Column:
         return _valid(values, json_values(values), report)
 
 
@@ -300,12 +301,12 @@ def _reader_of(field: str) -> Callable[[list[Any]], list[Any]]:
 class UnwrappedValues(ValueDecoder):
     """A decoder for a single column that is the entire JSON value, such as an array."""
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         (name,), values = self.columns, part.values or []
         decoded = _valid(values, json_values(values, self.columns[name].contains("DECIMAL")), report)
         return [self._converted(name, decoded, from_json, report)] * len(names)
 
-    def entire(self, values: list[bytes | None], report: Report) -> Sequence[Any]:
+    def entire(self, values: list[bytes | None], report: Report) -> Column:
         return _valid(values, json_values(values), report)
 
 
@@ -316,7 +317,7 @@ class DelimitedValues(ValueDecoder):
         super().__init__(columns)
         self._delimiter = delimiter
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         values = part.values or []
         rows = [[] if value is None else cells_of(line_of(value), self._delimiter) for value in values]
         if None in rows:
@@ -343,7 +344,7 @@ def cells_of(line: str, delimiter: str) -> list[str] | None:
 class PlainValues(ValueDecoder):
     """A decoder for a single column written by Kafka's primitive serializers."""
 
-    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Sequence[Any]]:
+    def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         return [
             self._converted(name, part.values or [], lambda data, type: plain(data, type, True), report)
             for name in names

@@ -22,8 +22,10 @@ import msgspec
 from streamlog.sql.functions.identity import kinds_of, unique, written_out
 from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import EXACT, SqlType, text_of
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.group_reduce import COUNT, SUM, fold_groups
+from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
 from streamlog.streams.steps.aggregates.identity import identity
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
@@ -35,7 +37,7 @@ _FROM_STORED: Final[dict[str, Callable[[str], Any]]] = {"DECIMAL": Decimal, "BYT
 """The types whose stored strings sort differently from their values."""
 
 
-def _sorted(values: list[Any], reverse: bool = False) -> list[Any]:
+def _sorted(values: list[SqlValue], reverse: bool = False) -> list[SqlValue]:
     has_nan = any(value != value for value in values)
     return sorted(values, key=nan_last, reverse=reverse) if has_nan else sorted(values, reverse=reverse)
 
@@ -51,12 +53,12 @@ def _nan_aware(choose: Callable[..., Any]) -> Any:
     return staticmethod(call)
 
 
-def _unordered(value: Any) -> int:
+def _unordered(value: SqlValue) -> int:
     """Return the same sort key for all values, which then sort by their identities."""
     return 0
 
 
-def _distinct(values: Iterable[Any]) -> Iterator[Any]:
+def _distinct(values: Iterable[SqlValue]) -> Iterator[SqlValue]:
     """Return the first of each run of equal values."""
     return (next(run) for _, run in groupby(values, identity))
 
@@ -64,7 +66,7 @@ def _distinct(values: Iterable[Any]) -> Iterator[Any]:
 class _DoubleExtreme(_Min):
     """The base class of MIN and MAX for DOUBLE. Plain comparisons are enough for a column without NaN."""
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Column) -> list[Partial]:
         total = sum(filter(None, column))
         return (_Min if total == total else Aggregate).gather_all(self, groups, count, column)
 
@@ -83,13 +85,13 @@ class DecimalSum(Aggregate):
     name = "sum_"
     commutes = True
 
-    def gather(self, values: list[Any]) -> Decimal:
+    def gather(self, values: list[SqlValue]) -> Decimal:
         return reduce(EXACT.add, values, Decimal(0))
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial if state is None else EXACT.add(state, partial)
 
-    def remove(self, state: Any, partial: Any) -> Any:
+    def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
         return EXACT.subtract(state or 0, partial)
 
 
@@ -99,7 +101,7 @@ class DecimalAverage(Aggregate):
     name = "average"
     commutes = True
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[Any]:
         return [reduce(EXACT.add, values, Decimal(0)), len(values)]
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
@@ -120,30 +122,30 @@ class WithNulls(Aggregate):
     holds = 2
 
     def __init__(
-        self, argument: Selector, name: str, keep: Callable[[list[Any]], list[Any]], is_list: bool
+        self, argument: Selector, name: str, keep: Callable[[list[SqlValue]], list[SqlValue]], is_list: bool
     ) -> None:
         """Keep the values that `keep` selects, and return all of them if `is_list`, or else the only one."""
         self.name = f"{name} with nulls"
         super().__init__(argument)
         self._keep, self._is_list = keep, is_list
 
-    def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Any]) -> None:
+    def add_to(self, partials: Partials, keys: Sequence[Any], column: Column) -> None:
         by_key: defaultdict[Any, list[Any]] = defaultdict(list)
         for key, value in zip(keys, column, strict=True):
             by_key[key].append(value)
         for key, values in by_key.items():
             partials[key] = self.join(partials.get(key), values)
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return self._keep(values)
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return self._keep([*(state or []), *partial])
 
-    def combined(self, partial: Any, later: Any) -> Any:
+    def combined(self, partial: Partial, later: Partial) -> Partial:
         return self.join(partial, later)
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[SqlValue]) -> SqlValue:
         return state if self._is_list else state[0]
 
 
@@ -153,13 +155,13 @@ class RetractableList(Aggregate):
     name = "collect"
     holds = 2
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return values
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return [*(state or []), *partial]
 
-    def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def remove(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         rest = list(state or [])
         for written in written_out(partial):
             present = written_out(rest)
@@ -174,16 +176,16 @@ class CountValues(Aggregate):
     name = "count"
     commutes = True
 
-    def gather(self, values: list[Any]) -> int:
+    def gather(self, values: list[SqlValue]) -> int:
         return len(values)
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Column) -> list[Partial]:
         return fold_groups(COUNT, groups, count, column)
 
-    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         return fold_groups(SUM, groups, count, partials)
 
-    def join_all(self, states: list[Any], partials: list[Any]) -> list[Any]:
+    def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
         pairs = zip(states, partials, strict=True)
         return [old if new is None else new if old is None else old + new for old, new in pairs]
 
@@ -204,13 +206,13 @@ class Distinct(Aggregate):
         super().__init__(argument)
         self._limit = limit
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return unique(values)[: self._limit]
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return partial if state is None else self.gather([*state, *partial])
 
-    def combined(self, partial: Any, later: Any) -> Any:
+    def combined(self, partial: Partial, later: Partial) -> Partial:
         return self.join(partial, later)
 
     def with_members(self, is_table: bool) -> Aggregate:
@@ -226,18 +228,18 @@ class CountDistinct(Distinct):
     def with_members(self, is_table: bool) -> Aggregate:
         return (RetractableDistinctCount if is_table else DistinctCount)(self, self.identity)
 
-    def identity(self, value: Any) -> bytes:
+    def identity(self, value: SqlValue) -> bytes:
         """Return bytes that are equal for equal values. As in a key, 5 equals '5', and a date equals its text."""
         if not isinstance(value, (str, int, float, Decimal)):
             value = msgspec.to_builtins(value)
         return value.encode() if isinstance(value, str) else identity(value)
 
-    def result(self, state: list[Any]) -> int:
+    def result(self, state: list[SqlValue]) -> int:
         return len(state)
 
 
 class CountDistinctDecimals(CountDistinct):
-    def identity(self, value: Any) -> bytes:
+    def identity(self, value: SqlValue) -> bytes:
         """Convert the strings that earlier releases stored."""
         with suppress(ArithmeticError):
             value = Decimal(value) if isinstance(value, str) else value
@@ -252,7 +254,7 @@ class OfDistinct(Distinct):
         self.name = f"{of.name} of distinct"
         self._of = of
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[SqlValue]) -> SqlValue:
         return self._of.result(self._of.join(None, self._of.gather(state)))
 
 
@@ -262,13 +264,13 @@ class Histogram(Aggregate):
     name = "histogram"
     commutes = True
 
-    def gather(self, values: list[Any]) -> dict[str, int]:
+    def gather(self, values: list[SqlValue]) -> dict[str, int]:
         return dict(Counter(map(text_of, values)))
 
     def join(self, state: dict[str, int] | None, partial: dict[str, int]) -> dict[str, int]:
         return dict(Counter(state or {}) + Counter(partial))
 
-    def split(self, partial: dict[str, int]) -> tuple[Any, Any]:
+    def split(self, partial: dict[str, int]) -> tuple[Partial, Partial]:
         return halves(partial)
 
     def remove(self, state: dict[str, int] | None, partial: dict[str, int]) -> dict[str, int]:
@@ -286,13 +288,13 @@ class Top(Aggregate):
         super().__init__(argument)
         self._limit, self._is_distinct = limit, is_distinct
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return _sorted(unique(values) if self._is_distinct else values, reverse=True)[: self._limit]
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return self.gather([*(state or []), *partial])
 
-    def combined(self, partial: Any, later: Any) -> Any:
+    def combined(self, partial: Partial, later: Partial) -> Partial:
         return self.join(partial, later)
 
     def with_members(self, is_table: bool) -> Aggregate:
@@ -314,10 +316,10 @@ class Latest(Aggregate):
         super().__init__(argument)
         self._limit = limit
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return values[-self._limit :]
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return [*(state or []), *partial][-self._limit :]
 
 
@@ -327,7 +329,7 @@ class _Moments(Aggregate):
     name = "moments"
     commutes = True
 
-    def gather(self, values: list[Any]) -> list[float]:
+    def gather(self, values: list[SqlValue]) -> list[float]:
         both = [value if isinstance(value, (list, tuple)) else (value, value) for value in values]
         pairs = [(float(x), float(y)) for x, y in both]
         n = len(pairs)
@@ -375,19 +377,19 @@ class Percentile(Aggregate):
         super().__init__(argument)
         self._part, self._is_discrete = part, is_discrete
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return values
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return partial if state is None else state + partial
 
     def with_members(self, is_table: bool) -> Aggregate:
         return OfSorted(self, self._of_sorted) if is_table else self
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[SqlValue]) -> SqlValue:
         return self._of_sorted(_sorted(state))
 
-    def _of_sorted(self, values: list[Any] | SortedValues) -> Any:
+    def _of_sorted(self, values: list[SqlValue] | SortedValues) -> SqlValue:
         if self._is_discrete:
             return values[max(0, math.ceil(self._part * len(values)) - 1)]
         place = self._part * (len(values) - 1)
@@ -400,7 +402,7 @@ class Mode(Aggregate):
 
     name = "mode"
 
-    def gather(self, values: list[Any]) -> list[list[Any]]:
+    def gather(self, values: list[SqlValue]) -> list[list[Any]]:
         if kinds_of(values).isdisjoint((list, dict)):
             return [list(item) for item in Counter(values).items()]
         return self.join(None, [[value, 1] for value in values])
@@ -412,7 +414,7 @@ class Mode(Aggregate):
             counts.setdefault(key, [value, 0])[1] += times
         return list(counts.values())
 
-    def split(self, partial: list[list[Any]]) -> tuple[Any, Any]:
+    def split(self, partial: list[list[Any]]) -> tuple[Partial, Partial]:
         return halves(partial)
 
     def with_members(self, is_table: bool) -> Aggregate:
@@ -420,7 +422,7 @@ class Mode(Aggregate):
             return self
         return OfSorted(self, lambda values: self.result(self.gather(list(values))), _unordered)
 
-    def result(self, state: list[list[Any]]) -> Any:
+    def result(self, state: list[list[Any]]) -> SqlValue:
         return max(state, key=lambda counted: int(counted[1]))[0]
 
 
@@ -429,14 +431,14 @@ class ValueAt(Aggregate):
 
     name = "at"
 
-    def __init__(self, argument: Selector, choose: Callable[..., Any]) -> None:
+    def __init__(self, argument: Selector, choose: Callable[..., SqlValue]) -> None:
         super().__init__(argument)
         self._choose = choose
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return list(self._choose(values, key=itemgetter(1)))
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return partial if state is None else self.gather([state, partial])
 
     def with_members(self, is_table: bool) -> Aggregate:
@@ -445,7 +447,7 @@ class ValueAt(Aggregate):
         ordered: Callable[[Any], Iterator[Any]] = iter if self._choose is min else reversed
         return OfSorted(self, lambda values: next(ordered(values))[0], itemgetter(1))
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[SqlValue]) -> SqlValue:
         return state[0]
 
 
@@ -459,16 +461,16 @@ class JoinedStrings(Aggregate):
         super().__init__(argument)
         self._separator = separator
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         return list(map(text_of, values))
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[SqlValue] | None, partial: list[SqlValue]) -> list[SqlValue]:
         return partial if state is None else state + partial
 
     def with_members(self, is_table: bool) -> Aggregate:
         return OfSorted(self, self._separator.join) if is_table else self
 
-    def result(self, state: list[Any]) -> str:
+    def result(self, state: list[SqlValue]) -> str:
         return self._separator.join(state)
 
 
@@ -488,7 +490,7 @@ class TopRows(Top):
         super().__init__(argument, limit, False)
         self._from_stored = _FROM_STORED.get(type.name)
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[SqlValue]:
         rows = [row for row in values if row["sort_col"] is not None]
         return sorted(rows, key=self._key, reverse=True)[: self._limit]
 
@@ -518,7 +520,7 @@ class RetractableMoments(Aggregate):
         super().__init__(argument)
         self.name, self._of = f"{of.name} of rows", of
 
-    def gather(self, values: list[Any]) -> list[str]:
+    def gather(self, values: list[SqlValue]) -> list[str]:
         both = [value if isinstance(value, (list, tuple)) else (value, value) for value in values]
         pairs = [(Fraction(x), Fraction(y)) for x, y in both if math.isfinite(x) and math.isfinite(y)]
         sums = [sum(terms) for terms in zip(*((x, y, x * x, y * y, x * y) for x, y in pairs), strict=True)]
@@ -531,7 +533,7 @@ class RetractableMoments(Aggregate):
     def remove(self, state: list[str] | None, partial: list[str]) -> list[str]:
         return self.join(state, partial, -1)
 
-    def result(self, state: list[str]) -> Any:
+    def result(self, state: list[str]) -> SqlValue:
         n, non_finite, x, y, xx, yy, xy = map(Fraction, state)
         if not n:
             return None

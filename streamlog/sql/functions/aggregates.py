@@ -21,6 +21,7 @@ from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.signatures import TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, STRING, UNKNOWN, SqlType
 from streamlog.sql.provenance import locate
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.steps.aggregates import (
     Aggregate,
@@ -44,7 +45,7 @@ class SqlAggregate(msgspec.Struct, frozen=True):
     make: Callable[..., Aggregate]
     """A factory that takes a selector and the constants."""
     returns: SqlType | TypeRule
-    of_nothing: Any = None
+    of_nothing: SqlValue = None
     columns: int = 1
     constants: int = 0
     """The maximum number of constant arguments."""
@@ -52,16 +53,18 @@ class SqlAggregate(msgspec.Struct, frozen=True):
     takes_numbers: bool = False
     compares: bool = False
     """Whether the aggregate orders its values, which requires them to have comparable types."""
-    constant: Callable[[Any], bool] = lambda value: type(value) is int and value > 0
+    constant: Callable[[SqlValue], bool] = lambda value: type(value) is int and value > 0
     """A predicate that validates a constant argument."""
     example: str = "a positive integer, such as 3"
     name: str = ""
     for_tables: Callable[..., Aggregate] | None = None
     """A factory like `make` whose aggregate can retract rows, if the one from `make` cannot."""
-    variant: Callable[[Sequence[SqlType], Sequence[Any]], SqlAggregate | None] = lambda types, constants: None
+    variant: Callable[[Sequence[SqlType], Sequence[SqlValue]], SqlAggregate | None] = (
+        lambda types, constants: None
+    )
     """A function that returns another definition for certain argument types and constants, or else None."""
 
-    def for_call(self, types: Sequence[SqlType], constants: Sequence[Any]) -> SqlAggregate:
+    def for_call(self, types: Sequence[SqlType], constants: Sequence[SqlValue]) -> SqlAggregate:
         """Return the definition to use for columns of these types and for these constant arguments."""
         found = self.variant(types, constants)
         return self if found is None else replace(found, name=self.name)
@@ -75,7 +78,7 @@ class SqlAggregate(msgspec.Struct, frozen=True):
 _NUMBERS: Final[set[type]] = {int, float, Decimal, type(None)}
 
 
-def numbers_only(column: Sequence[Any], expected: SqlType = UNKNOWN) -> list[Any]:
+def numbers_only(column: Column, expected: SqlType = UNKNOWN) -> list[SqlValue]:
     """Replace non-numeric values, which can occur in undeclared columns, with NULL. TRUE becomes 1.
 
     DECIMAL values in a DOUBLE column are converted to floats, because Python cannot add the two types.

@@ -19,12 +19,13 @@ from streamlog.sql.functions.signatures import (
 )
 from streamlog.sql.functions.strings import joined
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, INTEGER, STRING, UNKNOWN, SqlType, common, text_of
+from streamlog.sql.typedefs import SqlValue
 
 CUBE_COLUMNS_MAX: Final = 16
 """The maximum number of non-NULL elements for CUBE_EXPLODE, each of which doubles the number of rows."""
 
 
-def _key(value: Any) -> Any:
+def _key(value: SqlValue) -> SqlValue:
     """Return a hashable key that is equal for equal values, such as the DECIMAL 7.95 and the DOUBLE 7.95."""
     if isinstance(value, list):
         return tuple(map(_key, value))
@@ -35,36 +36,36 @@ def _key(value: Any) -> Any:
     return value
 
 
-def _distinct(values: Sequence[Any]) -> list[Any]:
+def _distinct(values: Sequence[SqlValue]) -> list[SqlValue]:
     first: dict[Any, Any] = {}
     for value in values:
         first.setdefault(_key(value), value)
     return list(first.values())
 
 
-def _select(values: list[Any], others: list[Any], are_in_others: bool) -> list[Any]:
+def _select(values: list[SqlValue], others: list[SqlValue], are_in_others: bool) -> list[SqlValue]:
     keys = set(map(_key, others))
     return [value for value in values if (_key(value) in keys) is are_in_others]
 
 
-def _contains(values: Any, wanted: Any) -> bool:
+def _contains(values: SqlValue, wanted: SqlValue) -> bool:
     if isinstance(wanted, (str, int)):
         return wanted in values
     return _key(wanted) in map(_key, values)
 
 
-def _concat(first: Any, second: Any) -> Any:
+def _concat(first: SqlValue, second: SqlValue) -> SqlValue:
     if first is None or second is None:
         return second if first is None else first
     check_elements("ARRAY_CONCAT", len(first) + len(second))
     return first + second
 
 
-def _map_union(first: Any, second: Any) -> dict[str, Any] | None:
+def _map_union(first: SqlValue, second: SqlValue) -> dict[str, SqlValue] | None:
     return None if first is None and second is None else {**(first or {}), **(second or {})}
 
 
-def _join(values: list[Any] | None, separator: str | None = ",") -> Any:
+def _join(values: list[SqlValue] | None, separator: str | None = ",") -> SqlValue:
     if values is None:
         return None
     return joined(
@@ -72,17 +73,17 @@ def _join(values: list[Any] | None, separator: str | None = ",") -> Any:
     )
 
 
-def _extreme(choose: Callable[..., Any]) -> Implementation:
+def _extreme(choose: Callable[..., SqlValue]) -> Implementation:
     return lambda values: choose((value for value in values if value is not None), key=nan_last, default=None)
 
 
-def _sorted(values: list[Any], direction: str = "ASC") -> list[Any]:
+def _sorted(values: list[SqlValue], direction: str = "ASC") -> list[SqlValue]:
     present = [value for value in values if value is not None]
     present.sort(key=nan_last, reverse=direction.upper().startswith("DESC"))
     return present + [None] * (len(values) - len(present))
 
 
-def _entries(mapping: dict[str, Any], is_sorted: bool = False) -> list[dict[str, Any]]:
+def _entries(mapping: dict[str, SqlValue], is_sorted: bool = False) -> list[dict[str, SqlValue]]:
     return [{"K": key, "V": mapping[key]} for key in (sorted(mapping) if is_sorted else mapping)]
 
 
@@ -101,7 +102,7 @@ def _series_type(types: Sequence[SqlType]) -> SqlType:
 
 
 @counting_steps
-def _transform(collection: Any, *functions: Implementation) -> Any:
+def _transform(collection: SqlValue, *functions: Implementation) -> SqlValue:
     add = Budget("TRANSFORM").add
     if isinstance(collection, dict):
         new_key, new_value = functions
@@ -110,14 +111,14 @@ def _transform(collection: Any, *functions: Implementation) -> Any:
 
 
 @counting_steps
-def _filter(collection: Any, function: Implementation) -> Any:
+def _filter(collection: SqlValue, function: Implementation) -> SqlValue:
     if isinstance(collection, dict):
         return {key: value for key, value in collection.items() if function(key, value) is True}
     return [value for value in collection if function(value) is True]
 
 
 @counting_steps
-def _reduce(collection: Any, state: Any, function: Implementation) -> Any:
+def _reduce(collection: SqlValue, state: SqlValue, function: Implementation) -> SqlValue:
     if collection is None or state is None:
         return state
     for item in collection.items() if isinstance(collection, dict) else zip(collection):
@@ -127,7 +128,7 @@ def _reduce(collection: Any, state: Any, function: Implementation) -> Any:
     return state
 
 
-def cube(values: list[Any]) -> list[list[Any]]:
+def cube(values: list[SqlValue]) -> list[list[SqlValue]]:
     """Return every combination of keeping each element or replacing it with NULL.
 
     Raises:
@@ -141,7 +142,7 @@ def cube(values: list[Any]) -> list[list[Any]]:
 
 
 @counting_steps
-def _for_each(function: Implementation, *arrays: Any) -> list[Any]:
+def _for_each(function: Implementation, *arrays: SqlValue) -> list[SqlValue]:
     """Call a function with each 1-based index and the element of each array, padding short arrays with NULL."""
     add = Budget("EXPLODE").add
     rows = zip_longest(*(array if isinstance(array, list) else () for array in arrays))

@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Final
 
 from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, first_type
 from streamlog.sql.functions.types import INTEGER, common
+from streamlog.sql.typedefs import SqlValue
 
 
-def _elt(number: int | None, *values: Any) -> Any:
+def _elt(number: int | None, *values: SqlValue) -> SqlValue:
     return values[number - 1] if number is not None and 0 < number <= len(values) else None
 
 
-def _field(wanted: Any, *values: Any) -> int:
+def _field(wanted: SqlValue, *values: SqlValue) -> int:
     return 0 if wanted is None or wanted not in values else values.index(wanted) + 1
 
 
-def _null_if(value: Any, other: Any) -> Any:
+def _null_if(value: SqlValue, other: SqlValue) -> SqlValue:
     return None if value is None or (other is not None and OPERATORS["="](value, other)) else value
 
 

@@ -18,6 +18,7 @@ from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.functions.time_functions import timestamp_formatter
 from streamlog.sql.functions.timestamps import of_ms
 from streamlog.sql.functions.types import SqlType
+from streamlog.sql.typedefs import SqlValue
 from streamlog.streams.rows.event_time import LAST_MS
 
 _INDEX_MAX: Final = 100
@@ -28,7 +29,7 @@ class FastForm(NamedTuple):
 
     kind: type
     template: str
-    values: Sequence[Any] = ()
+    values: Sequence[SqlValue] = ()
 
 
 class Variable(NamedTuple):

@@ -7,10 +7,11 @@ spellings, `GROUP BY price / 3` would start a second group for each existing one
 from __future__ import annotations
 
 from decimal import Context
-from typing import Any, Final
+from typing import Final
 
 from streamlog.sql.functions.signatures import TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, SqlType
+from streamlog.sql.typedefs import SqlValue
 
 _QUOTIENT_DIGITS: Final = 28
 
@@ -23,6 +24,6 @@ RESULT_TYPES: Final[dict[str, TypeRule]] = {
 """The result types that differ from today's."""
 
 
-def divide_decimals(left: Any, right: Any, type: SqlType) -> Any:
+def divide_decimals(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
     """Divide exact numbers, without rounding or padding the quotient to the scale of its type."""
     return Context(prec=_QUOTIENT_DIGITS).divide(left, right) if right else None

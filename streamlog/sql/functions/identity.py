@@ -9,12 +9,13 @@ needed only for nested values and for undeclared columns with mixed types.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from decimal import Decimal
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.formats import written_keys
 
 WHOLE_MAX: Final = 1 << 63
@@ -23,7 +24,7 @@ _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
 _NUMBERS: Final = frozenset({int, float, Decimal})
 
 
-def kinds_of(column: Iterable[Any]) -> set[type]:
+def kinds_of(column: Iterable[SqlValue]) -> set[type]:
     """Return the Python types of the non-NULL values in a column. All numeric types are reported as `int`."""
     kinds = set(map(type, column))
     kinds.discard(type(None))
@@ -35,7 +36,7 @@ def are_several(kinds: set[type]) -> bool:
     return len(kinds - {bool} if int in kinds else kinds) > 1
 
 
-def storable(column: Sequence[Any]) -> list[Any]:
+def storable(column: Column) -> list[SqlValue]:
     """Convert values to types that a store or key can hold. Dates, times and decimals become strings."""
     if isinstance(column, list) and _STORABLE.issuperset(map(type, column)):
         return column
@@ -45,7 +46,7 @@ def storable(column: Sequence[Any]) -> list[Any]:
     ]
 
 
-def unified(value: Any) -> Any:
+def unified(value: SqlValue) -> SqlValue:
     """Normalize a value so that equal values serialize identically: 5.0 becomes 5, even when nested."""
     if isinstance(value, float):
         return int(value) if value.is_integer() and abs(value) < WHOLE_MAX else value
@@ -56,12 +57,12 @@ def unified(value: Any) -> Any:
     return value
 
 
-def written_out(column: Sequence[Any]) -> list[bytes | None]:
+def written_out(column: Column) -> list[bytes | None]:
     """Serialize each value as a table key. Equal values produce the same bytes."""
     return written_keys([unified(value) for value in storable(column)])
 
 
-def unique(values: list[Any]) -> list[Any]:
+def unique(values: list[SqlValue]) -> list[SqlValue]:
     """Return the distinct values, in order of first occurrence."""
     kinds = kinds_of(values)
     if not are_several(kinds) and kinds.isdisjoint((list, dict)):

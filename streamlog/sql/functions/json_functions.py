@@ -16,6 +16,7 @@ import msgspec
 
 from streamlog.sql.functions.signatures import STRING_ARRAY, STRING_MAP, Definitions, Implementation
 from streamlog.sql.functions.types import BOOLEAN, INTEGER, STRING, cast
+from streamlog.sql.typedefs import SqlValue
 
 Decode = Callable[[Any], Any]
 
@@ -80,7 +81,7 @@ def _extract(decode: Decode, document: Any, path: str) -> Any:
     return _to_json(found) if isinstance(found, (list, dict, msgspec.Raw)) else cast(found, STRING)
 
 
-def _to_json(value: Any) -> str:
+def _to_json(value: SqlValue) -> str:
     return _encode(value).decode()
 
 

@@ -5,13 +5,14 @@ A size is checked before the value is built, wherever it can be computed in adva
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.errors import SqlError
+from streamlog.sql.functions.signatures import Implementation
+from streamlog.sql.typedefs import SqlValue
 
 ELEMENTS_MAX: Final = 1_000_000
 """The maximum number of elements that a function generates for one row, including nested elements."""
@@ -32,7 +33,7 @@ _steps: Final[ContextVar[list[int] | None]] = ContextVar("streamlog.sql.steps", 
 """The steps taken so far by the outermost call with a lambda."""
 
 
-def counting_steps(function: Callable[..., Any]) -> Callable[..., Any]:
+def counting_steps(function: Implementation) -> Implementation:
     """Wrap a function that takes a lambda, so that nested calls cannot multiply into an endless loop."""
 
     @wraps(function)
@@ -83,7 +84,7 @@ class Budget:
         self._function = function
         self._elements = self._characters = 0
 
-    def add(self, value: Any) -> Any:
+    def add(self, value: SqlValue) -> SqlValue:
         """Count a value and return it.
 
         Raises:
@@ -100,7 +101,7 @@ class Budget:
             raise SqlError(f"{self._function} computed an integer of more than {_INTEGER_BITS_MAX:,} bits")
         return value
 
-    def _add_all(self, values: list[Any]) -> None:
+    def _add_all(self, values: list[SqlValue]) -> None:
         kinds = set(map(type, values))
         if kinds == {str}:
             length = sum(map(len, values))

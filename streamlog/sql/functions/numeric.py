@@ -11,6 +11,7 @@ from streamlog.runtime import SystemRandom
 from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, Implementation, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, EXACT, INTEGER, SqlType, common
+from streamlog.sql.typedefs import SqlValue
 
 _BIGINT_DIGITS: Final = 18
 _PLACES_MIN: Final = -400
@@ -19,7 +20,7 @@ _EARTH_RADIUS: Final = {"KM": 6371, "KI": 6371, "MI": 3959}
 """The radius in each unit, by the first two letters of the unit's name."""
 
 
-def _rounded(value: Any, places: int | None, rounding: str) -> Any:
+def _rounded(value: SqlValue, places: int | None, rounding: str) -> SqlValue:
     """Round a number to `places` decimal places, or to an integer if `places` is None.
 
     A DECIMAL with fewer places is padded with zeros.
@@ -36,18 +37,18 @@ def _rounded(value: Any, places: int | None, rounding: str) -> Any:
     return int(exact) if not places or isinstance(value, int) else float(exact) + 0.0
 
 
-def _round(value: Any, places: int | None = None) -> Any:
+def _round(value: SqlValue, places: int | None = None) -> SqlValue:
     """Round half towards positive infinity, as ksqlDB does. For example, -1.5 rounds to -1."""
     return _rounded(value, places, ROUND_HALF_DOWN if str(value).startswith("-") else ROUND_HALF_UP)
 
 
-def round_to_double(value: Any, places: int) -> Any:
+def round_to_double(value: SqlValue, places: int) -> SqlValue:
     """Round a value of a DOUBLE or undeclared column. The result is a float, even for the JSON number 2."""
     result = _round(value, places)
     return float(result) if places and isinstance(result, int) and abs(result) < 2**53 else result
 
 
-def _to_integral(function: Callable[[Any], int], rounding: str) -> Implementation:
+def _to_integral(function: Callable[[SqlValue], int], rounding: str) -> Implementation:
     """Return CEIL or FLOOR, whose result has the same type as its argument."""
 
     def to_integral(value: Any) -> Any:
@@ -73,18 +74,20 @@ def _round_type(types: Sequence[SqlType]) -> SqlType:
     return BIGINT if digits <= _BIGINT_DIGITS else SqlType("DECIMAL", precision=DIGITS_MAX, scale=0)
 
 
-def _log(base_or_value: Any, value: Any = None) -> float:
+def _log(base_or_value: SqlValue, value: SqlValue = None) -> float:
     return math.log(base_or_value) if value is None else math.log(value) / math.log(base_or_value)
 
 
-def _cube_root(number: Any) -> float:
+def _cube_root(number: SqlValue) -> float:
     """Return the cube root. It is exact for perfect cubes, so 64 gives 4 rather than 3.999..."""
     size = math.fabs(number)
     root = size ** (1 / 3)
     return math.copysign(round(root) if math.isfinite(root) and round(root) ** 3 == size else root, number)
 
 
-def _distance(lat1: Any, lon1: Any, lat2: Any, lon2: Any, unit: str | None = None) -> float | None:
+def _distance(
+    lat1: SqlValue, lon1: SqlValue, lat2: SqlValue, lon2: SqlValue, unit: str | None = None
+) -> float | None:
     """Return the great-circle distance between two points. A NULL unit means kilometres."""
     if None in (lat1, lon1, lat2, lon2):
         return None
@@ -94,12 +97,12 @@ def _distance(lat1: Any, lon1: Any, lat2: Any, lon2: Any, unit: str | None = Non
     return 2 * _EARTH_RADIUS[(unit or "KM")[:2].upper()] * math.asin(math.sqrt(min(haversine, 1)))
 
 
-def nan_last(value: Any) -> tuple[bool, Any]:
+def nan_last(value: SqlValue) -> tuple[bool, SqlValue]:
     """Return a sort key with which NaN is larger than every number."""
     return value != value, value
 
 
-def _extreme(choose: Callable[..., Any]) -> Implementation:
+def _extreme(choose: Callable[..., SqlValue]) -> Implementation:
     return lambda *values: choose(
         (value for value in values if value is not None), key=nan_last, default=None
     )

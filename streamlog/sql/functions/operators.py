@@ -16,6 +16,7 @@ from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.limits import check_length
 from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
 from streamlog.sql.functions.types import DIGITS_MAX, EXACT, SqlType, cast, text_of
+from streamlog.sql.typedefs import SqlValue
 
 _NUMBERS: Final = (int, float, Decimal)
 _EXACT_NUMBERS: Final = frozenset({int, Decimal})
@@ -28,7 +29,7 @@ _EXACTLY: Final[dict[Any, Callable[[Any, Any], Decimal]]] = {
 }
 
 
-def _comparable(left: Any, right: Any) -> tuple[Any, Any]:
+def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
     """Coerce DECIMAL and DOUBLE, or a date or time and a string or epoch milliseconds, to one type."""
     if type(left) is type(right):
         return left, right
@@ -44,7 +45,7 @@ def _comparable(left: Any, right: Any) -> tuple[Any, Any]:
     return left, right
 
 
-def _comparing(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool | None]:
+def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlValue, SqlValue], bool | None]:
     def operate(left: Any, right: Any) -> bool | None:
         try:
             return compare(*_comparable(left, right))
@@ -54,7 +55,7 @@ def _comparing(compare: Callable[[Any, Any], bool]) -> Callable[[Any, Any], bool
     return operate
 
 
-def _equal(left: Any, right: Any) -> bool:
+def _equal(left: SqlValue, right: SqlValue) -> bool:
     """Compare two values for equality.
 
     In undeclared columns, a string equals a number if both have the same serialized form.
@@ -67,7 +68,7 @@ def _equal(left: Any, right: Any) -> bool:
     )
 
 
-def _sum(left: Any, right: Any) -> Any:
+def _sum(left: SqlValue, right: SqlValue) -> SqlValue:
     if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
         return left + right if type(left) is type(right) is int else EXACT.add(left, right)
     if isinstance(left, _SPANS) and isinstance(right, (str, date)):
@@ -77,7 +78,7 @@ def _sum(left: Any, right: Any) -> Any:
     return _moved(left, right, 1)
 
 
-def _difference(left: Any, right: Any) -> Any:
+def _difference(left: SqlValue, right: SqlValue) -> SqlValue:
     if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
         return left - right if type(left) is type(right) is int else EXACT.subtract(left, right)
     if type(right) is timedelta:
@@ -88,7 +89,7 @@ def _difference(left: Any, right: Any) -> Any:
     return _moved(left, right, -1)
 
 
-def _moved(left: Any, right: Any, sign: int) -> Any:
+def _moved(left: SqlValue, right: SqlValue, sign: int) -> SqlValue:
     """Add or subtract numbers, dates, timestamps and intervals, depending on `sign`."""
     try:
         if type(left) is datetime and type(right) is timedelta:
@@ -106,7 +107,7 @@ def _moved(left: Any, right: Any, sign: int) -> Any:
     return _numbers(left, right, operator.add if sign > 0 else operator.sub)
 
 
-def _apart(left: Any, right: Any) -> timedelta | int | None:
+def _apart(left: SqlValue, right: SqlValue) -> timedelta | int | None:
     """Return the interval between two timestamps, or the number of days between two dates."""
     try:
         first, other = to_moment(left), to_moment(right)
@@ -117,7 +118,7 @@ def _apart(left: Any, right: Any) -> timedelta | int | None:
     return (first - other).days
 
 
-def _product(left: Any, right: Any) -> Any:
+def _product(left: SqlValue, right: SqlValue) -> SqlValue:
     if type(left) in _EXACT_NUMBERS and type(right) in _EXACT_NUMBERS:
         return left * right if type(left) is type(right) is int else EXACT.multiply(left, right)
     for first, other in ((left, right), (right, left)):
@@ -128,7 +129,7 @@ def _product(left: Any, right: Any) -> Any:
     return _numbers(left, right, operator.mul)
 
 
-def _divide(left: Any, right: Any) -> Any:
+def _divide(left: SqlValue, right: SqlValue) -> SqlValue:
     if not right:
         return None
     if isinstance(left, timedelta):
@@ -140,7 +141,7 @@ def _divide(left: Any, right: Any) -> Any:
     return _numbers(left, right, operator.truediv)
 
 
-def divide_decimals(left: Any, right: Any, type: SqlType) -> Any:
+def divide_decimals(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
     """Divide exact numbers, and round the quotient to the scale of its type. An exact one is not padded."""
     if not right:
         return None
@@ -150,12 +151,12 @@ def divide_decimals(left: Any, right: Any, type: SqlType) -> Any:
     return EXACT.plus(quotient) if is_short else rounded
 
 
-def divide_parts(left: Any, right: Any) -> Any:
+def divide_parts(left: SqlValue, right: SqlValue) -> SqlValue:
     """Divide without truncating, even if both operands are integers."""
     return _numbers(left, right, operator.truediv) if right else None
 
 
-def _remainder(left: Any, right: Any) -> Any:
+def _remainder(left: SqlValue, right: SqlValue) -> SqlValue:
     """Return the remainder with the sign of the dividend, as in Java and SQL. Python uses the divisor's."""
     if type(left) is type(right) is int and left >= 0 and right > 0:
         return left % right
@@ -167,7 +168,7 @@ def _remainder(left: Any, right: Any) -> Any:
     return -remainder if left < 0 else remainder
 
 
-def _numbers(left: Any, right: Any, operate: Callable[[Any, Any], Any]) -> Any:
+def _numbers(left: SqlValue, right: SqlValue, operate: Callable[[SqlValue, SqlValue], SqlValue]) -> SqlValue:
     if not isinstance(left, _NUMBERS) or not isinstance(right, _NUMBERS):
         return None  # Python would concatenate or repeat lists from undeclared columns.
     if not isinstance(left, Decimal) and not isinstance(right, Decimal):
@@ -177,14 +178,14 @@ def _numbers(left: Any, right: Any, operate: Callable[[Any, Any], Any]) -> Any:
     return _EXACTLY[operate](left, right)
 
 
-def _join(left: Any, right: Any) -> Any:
+def _join(left: SqlValue, right: SqlValue) -> SqlValue:
     if not isinstance(left, (str, bytes)) or type(left) is not type(right):
         left, right = text_of(left), text_of(right)
     check_length("||", len(left) + len(right))
     return left + right
 
 
-OPERATORS: Final[dict[str, Callable[[Any, Any], Any]]] = {
+OPERATORS: Final[dict[str, Callable[[SqlValue, SqlValue], SqlValue]]] = {
     "=": _comparing(_equal),
     "<>": _comparing(lambda left, right: not _equal(left, right)),
     "<": _comparing(lambda left, right: bool(left < right)),
@@ -200,12 +201,12 @@ OPERATORS: Final[dict[str, Callable[[Any, Any], Any]]] = {
 }
 
 
-def opposite(value: Any) -> bool | None:
+def opposite(value: SqlValue) -> bool | None:
     """Evaluate NOT. The result is NULL if the value is not a boolean."""
     return not value if isinstance(value, bool) else None
 
 
-def between(value: Any, low: Any, high: Any, is_not: bool) -> bool | None:
+def between(value: SqlValue, low: SqlValue, high: SqlValue, is_not: bool) -> bool | None:
     """Evaluate `value >= low AND value <= high` with three-valued logic."""
     above = None if value is None or low is None else OPERATORS[">="](value, low)
     below = None if value is None or high is None else OPERATORS["<="](value, high)
@@ -214,7 +215,7 @@ def between(value: Any, low: Any, high: Any, is_not: bool) -> bool | None:
     return None if above is None or below is None else not is_not
 
 
-def is_in(value: Any, values: Sequence[Any], is_not: bool) -> bool | None:
+def is_in(value: SqlValue, values: Sequence[SqlValue], is_not: bool) -> bool | None:
     """Evaluate IN. The result is NULL if the value is NULL, or if it is not found and the list has a NULL."""
     if value is None:
         return None
@@ -223,14 +224,16 @@ def is_in(value: Any, values: Sequence[Any], is_not: bool) -> bool | None:
     return None if None in values else is_not
 
 
-def distinct(left: Any, right: Any) -> bool:
+def distinct(left: SqlValue, right: SqlValue) -> bool:
     """Evaluate IS DISTINCT FROM, which treats two NULLs as equal."""
     if left is None or right is None:
         return left is not right
     return not OPERATORS["="](left, right)
 
 
-def like(text: Any, pattern: Any, escape: Any, ignores_case: bool, is_not: bool) -> bool | None:
+def like(
+    text: SqlValue, pattern: SqlValue, escape: SqlValue, ignores_case: bool, is_not: bool
+) -> bool | None:
     """Evaluate LIKE for values of unknown type. The result is NULL unless both are strings."""
     if not isinstance(text, str) or not isinstance(pattern, str):
         return None
@@ -238,13 +241,13 @@ def like(text: Any, pattern: Any, escape: Any, ignores_case: bool, is_not: bool)
     return None if found is None else (found.fullmatch(text) is None) is is_not
 
 
-def without_null_key(entries: dict[Any, Any]) -> dict[Any, Any]:
+def without_null_key(entries: dict[SqlValue, SqlValue]) -> dict[SqlValue, SqlValue]:
     """Remove the entry of a new map whose key is NULL, which JSON cannot represent."""
     entries.pop(None, None)
     return entries
 
 
-def item(holder: Any, index: Any) -> Any:
+def item(holder: SqlValue, index: SqlValue) -> SqlValue:
     """Return an element of an array, map or struct, or None if there is no such element.
 
     Array indexes are 1-based, and negative indexes count from the end. Names are case-insensitive, but an

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final
+from typing import Final
 
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
+from streamlog.sql.typedefs import SqlValue
 
-Implementation = Callable[..., Any]
+Implementation = Callable[..., SqlValue]
 TypeRule = Callable[[Sequence[SqlType]], SqlType]
 """A function that derives the result type from the argument types."""
 Definitions = Mapping[str, tuple[Implementation, "SqlType | TypeRule"]]

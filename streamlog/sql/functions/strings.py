@@ -9,11 +9,12 @@ from typing import Any, Final
 from streamlog.sql.functions.limits import ELEMENTS_MAX, check_elements, check_length
 from streamlog.sql.functions.signatures import STRING_ARRAY, STRING_MAP, Definitions, Implementation
 from streamlog.sql.functions.types import BOOLEAN, BYTES, INTEGER, STRING, SqlType, text_of
+from streamlog.sql.typedefs import SqlValue
 
 _ESCAPES: Final = re.compile(r"(\\u[0-9a-fA-F]{4}){1,2}|\\U[0-9a-fA-F]{8}|\\x[0-9a-fA-F]{2}|\\[tnrfvab]")
 
 
-def _substring(text: Any, start: int, length: int | None = None) -> Any:
+def _substring(text: SqlValue, start: int, length: int | None = None) -> SqlValue:
     """Return a substring. `start` is 1-based, and negative values count from the end."""
     first = start - 1 if start > 0 else max(0, len(text) + start) if start < 0 else 0
     return text[first:] if length is None else text[first : first + max(0, length)]
@@ -48,12 +49,12 @@ def _pad(name: str) -> Implementation:
     return pad
 
 
-def _repeat(text: Any, count: int) -> Any:
+def _repeat(text: SqlValue, count: int) -> SqlValue:
     check_length("REPEAT", len(text) * count)
     return text * count
 
 
-def _replace(text: Any, old: Any, new: Any) -> Any:
+def _replace(text: SqlValue, old: SqlValue, new: SqlValue) -> SqlValue:
     if len(new) > len(old):
         check_length("REPLACE", len(text) + text.count(old) * (len(new) - len(old)))
     return text.replace(old, new)
@@ -103,7 +104,7 @@ def _mask_part(is_left: bool, keeps: bool) -> Implementation:
     return mask
 
 
-def _split(text: Any, delimiter: Any) -> list[Any]:
+def _split(text: SqlValue, delimiter: SqlValue) -> list[SqlValue]:
     if len(text) >= ELEMENTS_MAX:
         check_elements("SPLIT", text.count(delimiter) + 1 if delimiter else len(text))
     if delimiter:
@@ -111,13 +112,13 @@ def _split(text: Any, delimiter: Any) -> list[Any]:
     return [bytes([byte]) for byte in text] if isinstance(text, bytes) else list(text)
 
 
-def _split_part(text: str, delimiter: str, number: int) -> Any:
+def _split_part(text: str, delimiter: str, number: int) -> SqlValue:
     """Split a string and return one part. `number` is 1-based, and negative values count from the end."""
     parts = _split(text, delimiter)
     return parts[number - 1 if number > 0 else number] if 0 < abs(number) <= len(parts) else ""
 
 
-def _split_index(text: str, delimiter: str, index: int) -> Any:
+def _split_index(text: str, delimiter: str, index: int) -> SqlValue:
     """Split a string and return the part with a 0-based index, or None if there is none, as Flink does."""
     if not delimiter or not text or not 0 <= index < len(text) + 1:
         return None
@@ -135,23 +136,23 @@ def _split_to_map(splits_max: int) -> Implementation:
     return split_to_map
 
 
-def joined(function: str, separator: Any, parts: Sequence[Any]) -> Any:
+def joined(function: str, separator: SqlValue, parts: Sequence[SqlValue]) -> SqlValue:
     """Join strings or BYTES values, raising `SqlError` if the result would be too long."""
     check_length(function, sum(map(len, parts)) + len(separator) * (len(parts) - 1))
     return separator.join(parts)
 
 
-def _concat(*parts: Any) -> Any:
+def _concat(*parts: SqlValue) -> SqlValue:
     return joined("CONCAT", "", [text_of(part) for part in parts if part is not None])
 
 
-def _concat_ws(separator: str | None, *parts: Any) -> Any:
+def _concat_ws(separator: str | None, *parts: SqlValue) -> SqlValue:
     if separator is None:
         return None
     return joined("CONCAT_WS", separator, [text_of(part) for part in parts if part is not None])
 
 
-def _concat_bytes(separator: bytes | None, *parts: Any) -> Any:
+def _concat_bytes(separator: bytes | None, *parts: SqlValue) -> SqlValue:
     if separator is None:
         return None
     data = [part if isinstance(part, bytes) else text_of(part).encode() for part in parts if part is not None]

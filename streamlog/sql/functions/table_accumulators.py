@@ -11,6 +11,7 @@ from typing import Any
 
 from streamlog.sql.functions.accumulators import DecimalAverage
 from streamlog.sql.functions.types import SqlType
+from streamlog.sql.typedefs import SqlValue
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.steps.aggregates import Aggregate, average
 from streamlog.streams.steps.aggregates.functions import _Average
@@ -30,14 +31,14 @@ class _CountedSum(_Average):
 
     name = "sum of rows"
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[Any]) -> SqlValue:
         return state[0] if state[1] else None
 
 
 class _CountedDecimalSum(DecimalAverage):
     name = "sum of rows"
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[Any]) -> SqlValue:
         return state[0] if state[1] else None
 
 
@@ -54,7 +55,7 @@ class _DoubleTotal(Aggregate):
         self.name, self._is_average = "average of rows" if is_average else "sum of rows", is_average
         super().__init__(argument)
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[SqlValue]) -> list[Any]:
         finite = list(filter(isfinite, values))
         above, below = (0, 0) if len(finite) == len(values) else (values.count(inf), values.count(-inf))
         return [len(values), len(values) - len(finite) - above - below, above, below, *_terms(finite)]

@@ -46,6 +46,7 @@ from streamlog.sql.functions.types import (
     SqlType,
 )
 from streamlog.sql.functions.zones import to_local, to_utc
+from streamlog.sql.typedefs import SqlValue
 
 TAKE_UNITS: Final = {
     **dict.fromkeys(("TIMESTAMPADD", "TIMESTAMPSUB", "DATEADD", "DATESUB", "TIMEADD", "TIMESUB"), UNITS),
@@ -69,11 +70,11 @@ def _span(unit: str, count: int) -> timedelta | Months:
     return count * SPANS[unit] if unit in SPANS else Months(count * MONTHS[unit])
 
 
-def _added(sign: int) -> Callable[[str, int, Any], Any]:
+def _added(sign: int) -> Callable[[str, int, SqlValue], SqlValue]:
     return lambda unit, count, value: moved(to_timestamp(value), _span(unit, count), sign)
 
 
-def _day_added(sign: int) -> Callable[[str, int, Any], date]:
+def _day_added(sign: int) -> Callable[[str, int, SqlValue], date]:
     return lambda unit, count, day: _day(moved(day, _span(unit, count), sign))
 
 
@@ -81,17 +82,17 @@ def _time_added(sign: int) -> Callable[[str, int, time], time]:
     return lambda unit, count, at: (datetime.combine(EPOCH, at) + sign * count * SPANS[unit_of(unit)]).time()
 
 
-def _day(value: Any) -> date:
+def _day(value: SqlValue) -> date:
     return to_timestamp(value).date()
 
 
-def _format_timestamp(value: Any, pattern: str, zone: str = "UTC") -> str:
+def _format_timestamp(value: SqlValue, pattern: str, zone: str = "UTC") -> str:
     return java_format(to_local(to_timestamp(value), zone), pattern)
 
 
 def timestamp_formatter(
-    format: Callable[[Any], str | None], kind: type, pattern: str, zone: str = "UTC"
-) -> Callable[[Any], str | None]:
+    format: Callable[[SqlValue], str | None], kind: type, pattern: str, zone: str = "UTC"
+) -> Callable[[SqlValue], str | None]:
     """Wrap a function that formats times with a pattern, so that it runs once for each day, minute or second.
 
     Args:
@@ -134,19 +135,19 @@ def _from_days(days: int) -> date:
     return EPOCH.date() + timedelta(days=days)
 
 
-def _to_days(day: Any = None) -> int:
+def _to_days(day: SqlValue = None) -> int:
     return (_day(_wall_ms() if day is None else day) - EPOCH.date()).days
 
 
-def _convert_zone(value: Any, source: str, target: str) -> datetime:
+def _convert_zone(value: SqlValue, source: str, target: str) -> datetime:
     return to_local(to_utc(to_timestamp(value), source), target).replace(tzinfo=None, fold=0)
 
 
-def _part(name: str) -> Callable[[Any], int | float]:
+def _part(name: str) -> Callable[[SqlValue], int | float]:
     return lambda value: part_of(name, value)
 
 
-def _bucket(width: timedelta | Months, value: Any) -> datetime:
+def _bucket(width: timedelta | Months, value: SqlValue) -> datetime:
     """Return the start of the bucket of size `width` that contains a timestamp, with its origin in 2000."""
     at = to_timestamp(value)
     if isinstance(width, Months):
@@ -157,7 +158,7 @@ def _bucket(width: timedelta | Months, value: Any) -> datetime:
     return at - (at - _MONDAY) % width
 
 
-def _last_day(value: Any) -> date:
+def _last_day(value: SqlValue) -> date:
     first = to_timestamp(truncated("month", value))
     return _day(moved(first, Months(1)) - timedelta(days=1))
 
@@ -167,14 +168,14 @@ def _trunc_type(types: Sequence[SqlType]) -> SqlType:
     return types[1] if types[1].name == "DATE" else TIMESTAMP if types[1].name != "STRING" else UNKNOWN
 
 
-def _strftime(value: Any, pattern: Any) -> str:
+def _strftime(value: SqlValue, pattern: SqlValue) -> str:
     """Format a timestamp. The pattern can be the second argument or, as in SQLite, the first."""
     if isinstance(value, str) and "%" in value:
         value, pattern = pattern, value
     return to_timestamp(value).strftime(pattern)
 
 
-def _strptime(text: str, pattern: str) -> Any:
+def _strptime(text: str, pattern: str) -> SqlValue:
     try:
         return in_utc(datetime.strptime(text, pattern))
     except re.error as error:  # The pattern repeats a directive.

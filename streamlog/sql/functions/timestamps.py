@@ -18,6 +18,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.errors.wording import closest
+from streamlog.sql.typedefs import SqlValue
 
 EPOCH: Final = datetime(1970, 1, 1)
 _MS: Final = timedelta(milliseconds=1)
@@ -34,7 +35,7 @@ class Months(msgspec.Struct, frozen=True, order=True):
     count: int
 
 
-def to_moment(value: Any) -> date:
+def to_moment(value: SqlValue) -> date:
     """Convert a value to a `date` if it is a date or a date-only string, and to a `datetime` otherwise.
 
     Raises:
@@ -48,7 +49,7 @@ def to_moment(value: Any) -> date:
     return to_timestamp(value)
 
 
-def to_timestamp(value: Any) -> datetime:
+def to_timestamp(value: SqlValue) -> datetime:
     """Convert epoch milliseconds, an ISO 8601 string or a date to a `datetime`.
 
     Raises:
@@ -88,14 +89,14 @@ def _read(text: str) -> datetime:
     return moment + offset if iso[8][0] == "-" else moment - offset
 
 
-def in_utc(value: Any) -> Any:
+def in_utc(value: SqlValue) -> SqlValue:
     """Convert a timezone-aware `datetime` to naive UTC. Return any other value unchanged."""
     if isinstance(value, datetime) and value.tzinfo is not None:
         return value.astimezone(timezone.utc).replace(tzinfo=None)
     return value
 
 
-def to_ms(value: Any) -> int:
+def to_ms(value: SqlValue) -> int:
     """Convert a date or timestamp to milliseconds since the epoch."""
     return value if isinstance(value, int) else (to_timestamp(value) - EPOCH) // _MS
 
@@ -191,7 +192,7 @@ def interval_of(text: str) -> timedelta | Months:
 # -- operations ------------------------------------------------------------------------------------------
 
 
-def truncated(unit: str, value: Any) -> date:
+def truncated(unit: str, value: SqlValue) -> date:
     """Truncate a timestamp to the start of its hour, day, month or other unit. A date remains a date."""
     return _truncate(unit)(value)
 
@@ -227,7 +228,7 @@ def of_ms(value: int) -> datetime:
     return to_timestamp(value)
 
 
-def part_of(part: str, value: Any) -> int | float:
+def part_of(part: str, value: SqlValue) -> int | float:
     """Evaluate `EXTRACT(part FROM value)`."""
     name = _part(part)
     if isinstance(value, timedelta):
@@ -240,7 +241,7 @@ def _part(name: str) -> str:
     return unit_of(name, tuple(PARTS))
 
 
-def between(unit: str, start: Any, end: Any) -> int:
+def between(unit: str, start: SqlValue, end: SqlValue) -> int:
     """Count the unit boundaries between two timestamps. For example, 23:59 to 00:01 is one day."""
     unit = unit_of(unit)
     low, high = (to_timestamp(truncated(unit, value)) for value in (start, end))
@@ -249,7 +250,7 @@ def between(unit: str, start: Any, end: Any) -> int:
     return (high - low) // SPANS[unit]
 
 
-def moved(moment: Any, by: timedelta | Months, sign: int = 1) -> date:
+def moved(moment: SqlValue, by: timedelta | Months, sign: int = 1) -> date:
     """Add an interval to a date or timestamp, or subtract it if `sign` is -1.
 
     A date remains a date if the interval is a number of full days or months.

@@ -22,6 +22,7 @@ import msgspec
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, in_utc, to_timestamp
+from streamlog.sql.typedefs import SqlValue
 
 ANY: Final = "ANY"
 ANY_DECIMAL: Final = "ANY_DECIMAL"
@@ -252,7 +253,7 @@ def type_of_moving(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
 # -- casts -----------------------------------------------------------------------------------------------
 
 
-def cast(value: Any, to: SqlType) -> Any:
+def cast(value: SqlValue, to: SqlType) -> SqlValue:
     """Cast a value to a SQL type, returning None if it cannot be converted."""
     if value is None or to.name == ANY:
         return value
@@ -262,7 +263,7 @@ def cast(value: Any, to: SqlType) -> Any:
         return None
 
 
-def loses_values(given: Any, converted: Any) -> bool:
+def loses_values(given: SqlValue, converted: SqlValue) -> bool:
     """Return whether a cast turned a value, or any of its elements or fields, into NULL."""
     if converted is None:
         return given is not None
@@ -276,7 +277,7 @@ def loses_values(given: Any, converted: Any) -> bool:
     return False
 
 
-def _to_integer(value: Any, to: SqlType) -> int | None:
+def _to_integer(value: SqlValue, to: SqlType) -> int | None:
     if isinstance(value, str):
         value = Decimal(_digits(value))
     if isinstance(value, (datetime, date, time)):
@@ -285,12 +286,12 @@ def _to_integer(value: Any, to: SqlType) -> int | None:
     return int(value) if -limit - 1 < value < limit else None  # `int` truncates towards zero.
 
 
-def _to_double(value: Any, to: SqlType) -> float:
+def _to_double(value: SqlValue, to: SqlType) -> float:
     number = float(_digits(value) if isinstance(value, str) else value)
     return number if number == number else math.nan  # One NaN object, so that all of them form one group.
 
 
-def _to_time(value: Any, to: SqlType) -> time:
+def _to_time(value: SqlValue, to: SqlType) -> time:
     if isinstance(value, datetime):
         return value.time()
     if not isinstance(value, time):
@@ -306,7 +307,7 @@ def _digits(text: str) -> str:
     return text.strip()
 
 
-def text_of(value: Any) -> str:
+def text_of(value: SqlValue) -> str:
     """Convert a value to a string for concatenation. Unlike CAST, this formats timestamps with `str`."""
     if isinstance(value, str):
         return value
@@ -315,7 +316,7 @@ def text_of(value: Any) -> str:
     return str(value) if isinstance(value, date) else _to_text(value, STRING)
 
 
-def _to_text(value: Any, to: SqlType) -> str:
+def _to_text(value: SqlValue, to: SqlType) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, datetime):
@@ -335,7 +336,7 @@ def _to_text(value: Any, to: SqlType) -> str:
     return str(value)
 
 
-def _to_boolean(value: Any, to: SqlType) -> bool | None:
+def _to_boolean(value: SqlValue, to: SqlType) -> bool | None:
     if isinstance(value, str):
         word = value.strip().lower()
         return (
@@ -348,7 +349,7 @@ def _to_boolean(value: Any, to: SqlType) -> bool | None:
     return bool(value) if isinstance(value, (bool, int)) else None
 
 
-def _to_decimal(value: Any, to: SqlType) -> Decimal | None:
+def _to_decimal(value: SqlValue, to: SqlType) -> Decimal | None:
     found = value if type(value) is Decimal else Decimal(_digits(str(value)))
     if not found.is_finite():
         return None
@@ -365,21 +366,21 @@ def _unit(scale: int) -> Decimal:
     return Decimal((0, (1,), -scale))
 
 
-def _to_bytes(value: Any) -> bytes | None:
+def _to_bytes(value: SqlValue) -> bytes | None:
     return None if isinstance(value, int) else bytes(value)  # Python would allocate that many zero bytes.
 
 
-def _to_list(value: Any, to: SqlType) -> list[Any]:
+def _to_list(value: SqlValue, to: SqlType) -> list[SqlValue]:
     if not isinstance(value, (list, tuple)):
         raise TypeError
     return [cast(item, to.element or UNKNOWN) for item in value]
 
 
-def _to_map(value: Any, to: SqlType) -> dict[str, Any]:
+def _to_map(value: SqlValue, to: SqlType) -> dict[str, SqlValue]:
     return {str(key): cast(item, to.element or UNKNOWN) for key, item in value.items()}
 
 
-def _to_struct(value: Any, to: SqlType) -> dict[str, Any]:
+def _to_struct(value: SqlValue, to: SqlType) -> dict[str, SqlValue]:
     if not to.fields:
         return dict(value)
     by_name = {str(name).upper(): item for name, item in value.items()}

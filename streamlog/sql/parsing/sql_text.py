@@ -6,13 +6,14 @@ output.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from streamlog.sql import syntax
+from streamlog.sql.typedefs import Parameters, SqlValue
 
 
-def written(node: syntax.Node, parameters: Sequence[Any] = ()) -> str:
+def written(node: syntax.Node, parameters: Parameters = ()) -> str:
     """Return the SQL text of an expression, substituting `parameters` for its `?` placeholders."""
     if isinstance(node, syntax.Parameter):
         return _value(parameters[node.number]) if node.number < len(parameters) else "?"
@@ -22,7 +23,7 @@ def written(node: syntax.Node, parameters: Sequence[Any] = ()) -> str:
 Write = Callable[[syntax.Node], str]
 
 
-def _value(value: Any) -> str:
+def _value(value: SqlValue) -> str:
     if isinstance(value, str):
         return "'" + value.replace("'", "''") + "'"
     return "NULL" if value is None else str(value).upper() if isinstance(value, bool) else str(value)

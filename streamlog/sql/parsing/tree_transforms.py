@@ -20,6 +20,7 @@ from streamlog.sql.syntax import (
     Query,
     TableReference,
 )
+from streamlog.sql.typedefs import Fingerprint, Parameters
 
 _NOT_COMPARED = ("at", "width", "digits", "is_first_version")
 
@@ -31,7 +32,7 @@ def parts_of(node: Node) -> Iterator[Node]:
         yield from _nodes_in(getattr(node, name))
 
 
-def columns_in(node: Any, of_lambda: frozenset[str] = frozenset()) -> Iterator[Name]:
+def columns_in(node: object, of_lambda: frozenset[str] = frozenset()) -> Iterator[Name]:
     """Yield the column references in an expression.
 
     Args:
@@ -63,7 +64,7 @@ def own_parts_of(query: Query) -> Iterator[Node]:
     return parts_of(replace(query, source=TableReference(""), joins=()))
 
 
-def _nodes_in(value: Any) -> Iterator[Node]:
+def _nodes_in(value: object) -> Iterator[Node]:
     if isinstance(value, Node):
         yield from parts_of(value)
     elif isinstance(value, tuple):
@@ -76,7 +77,7 @@ def has_counts(statement: Node) -> bool:
     return any(getattr(part, "counts", ()) for part in parts_of(statement))
 
 
-def with_counts(text: str, statement: Any, parameters: Sequence[Any]) -> Any:
+def with_counts(text: str, statement: Node, parameters: Parameters) -> Any:
     """Replace the LIMIT and OFFSET placeholders with their values, because query plans depend on them.
 
     Raises:
@@ -93,7 +94,7 @@ def with_counts(text: str, statement: Any, parameters: Sequence[Any]) -> Any:
     return changed(statement, change)
 
 
-def _count(text: str, name: str, node: Parameter, parameters: Sequence[Any]) -> int:
+def _count(text: str, name: str, node: Parameter, parameters: Parameters) -> int:
     if node.number >= len(parameters):
         message = f"there is no value for this ?; {len(parameters)} were passed"
         raise error_at(text, node.at, node.width, message)
@@ -118,7 +119,7 @@ def conjunction(conditions: Sequence[Expression]) -> Expression | None:
     return reduce(partial(Binary, "AND", at=conditions[0].at, width=conditions[0].width), conditions)
 
 
-def shape(value: Any) -> Any:
+def shape(value: object) -> Fingerprint:
     """Return a key that is equal for equivalent nodes, ignoring their position and the case of names."""
     if isinstance(value, Name):
         return ("Name", value.name.upper(), (value.source or "").upper())

@@ -27,6 +27,7 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, with_semantics
+from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
@@ -114,7 +115,7 @@ class Planner:
         self,
         text: str,
         query: syntax.Query,
-        parameters: Sequence[Any],
+        parameters: Parameters,
         before: CatalogueEntry | None = None,
         kind: str | None = None,
     ) -> Continuous:
@@ -176,7 +177,7 @@ class Planner:
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
 
     def _flat(
-        self, text: str, query: syntax.Query, sides: Sequence[QuerySource], parameters: Sequence[Any]
+        self, text: str, query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters
     ) -> SimpleQuery | None:
         """Plan a query without subqueries, or return None if it has a join that only `NestedQuery` can run."""
         tables = [side.source for side in sides]

@@ -15,14 +15,15 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, ExpressionEvaluator, Plan
 from streamlog.sql.columns.sort import GroupKeys, representatives
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.vectors import append_by_key
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.accumulators import DoubleMax, DoubleMin
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.typedefs import AggregateState, Key, Partial
 from streamlog.streams.rows.windows import TimeWindows, hopping, share_out, tumbling
 from streamlog.streams.steps.aggregates import Aggregate, Aggregates, _Max, _Min, sum_
 from streamlog.streams.steps.sessions import session
@@ -90,7 +91,7 @@ def grouped(
     return len(keys), _results(plan, [keys] if is_plain else list(zip(*keys, strict=True)), states, groups)
 
 
-def _argument(rows: ExpressionEvaluator, fold: AggregateCall, block: Block, count: int) -> Sequence[Any]:
+def _argument(rows: ExpressionEvaluator, fold: AggregateCall, block: Block, count: int) -> Column:
     """Evaluate the arguments of an aggregate for each row."""
     given = [rows.compute(argument, block, count) for argument in fold.arguments]
     for number, column in enumerate(given) if fold.takes_numbers else ():
@@ -115,7 +116,7 @@ def _needs_conversion(fold: AggregateCall) -> bool:
 
 
 def _results(
-    plan: Plan, keys: Sequence[Sequence[Any]], states: Sequence[Sequence[Any]], groups: GroupKeys
+    plan: Plan, keys: Sequence[Sequence[Any]], states: Sequence[Sequence[AggregateState]], groups: GroupKeys
 ) -> Block:
     """Convert the columns of group keys and aggregate states to a block."""
     windows = () if plan.query.window is None else WINDOW_COLUMNS
@@ -141,10 +142,10 @@ class _Partials:
 
     def __init__(self, aggregate: Aggregate) -> None:
         self.aggregate = aggregate
-        self.latest: dict[Any, Any] = {}
-        self._earlier: dict[Any, list[Any]] = {}
+        self.latest: dict[Key, Partial] = {}
+        self._earlier: dict[Key, list[Partial]] = {}
 
-    def add(self, values_by_key: dict[Any, Any]) -> None:
+    def add(self, values_by_key: dict[Key, list[SqlValue]]) -> None:
         """Add non-empty lists of non-NULL values."""
         latest, earlier = self.latest, self._earlier
         gather, combined = self.aggregate.gather, self.aggregate.combined
@@ -158,7 +159,7 @@ class _Partials:
                 before = earlier[key].pop() if earlier and earlier.get(key) else None
             latest[key] = partial
 
-    def end(self, keys: Sequence[Any]) -> list[Any]:
+    def end(self, keys: Sequence[Key]) -> list[Partial]:
         """Return the partial of each key, or None if it had no values."""
         for key, partials in self._earlier.items():
             for before in reversed(partials):
@@ -166,7 +167,7 @@ class _Partials:
         return list(map(self.latest.get, keys))
 
 
-def _size(partial: Any) -> int:
+def _size(partial: Partial) -> int:
     return len(partial) if isinstance(partial, (list, dict)) else 0
 
 
@@ -176,7 +177,7 @@ class _Argument:
     def __init__(self, fold: AggregateCall) -> None:
         self.fold = fold
         self.users: list[_Partials] = []
-        self.by_key: defaultdict[Any, list[Any]] = defaultdict(list)
+        self.by_key: defaultdict[Key, list[SqlValue]] = defaultdict(list)
         self._has_nulls = False
         self._has_large_groups = True
 
@@ -195,7 +196,7 @@ class _Argument:
         directions = {_DIRECTIONS.get(type(user.aggregate), 0) for user in self.users}
         return directions.pop() if len(directions) == 1 else 0
 
-    def add(self, keys: Sequence[Any] | None, column: Sequence[Any], keeps_all: bool) -> None:
+    def add(self, keys: Sequence[Key] | None, column: Column, keeps_all: bool) -> None:
         """Add rows.
 
         Args:
@@ -246,7 +247,7 @@ class _Folding:
         """The argument whose buffer also provides the row counts, if any."""
         return next((argument for argument in self.arguments if argument.is_buffered), None)
 
-    def add(self, count: int, keys: Sequence[Any] | None, columns: Sequence[Sequence[Any]]) -> None:
+    def add(self, count: int, keys: Sequence[Key] | None, columns: Sequence[Column]) -> None:
         """Add rows, given their group keys and a column for each argument. See `_Argument.add`."""
         counted = self._counted
         if counted is None:
@@ -273,7 +274,7 @@ class _Folding:
         ]
 
 
-def _without_nulls(by_key: dict[Any, list[Any]]) -> dict[Any, list[Any]]:
+def _without_nulls(by_key: dict[Key, list[SqlValue]]) -> dict[Key, list[SqlValue]]:
     return {
         key: kept
         for key, values in by_key.items()
@@ -293,8 +294,8 @@ def _windows_of(window: syntax.Window) -> TimeWindows | session:
 
 
 def _in_windows(
-    windows: TimeWindows | session, times: Sequence[Any], keys: list[Any], columns: list[Sequence[Any]]
-) -> Iterator[tuple[list[Any], list[Sequence[Any]]]]:
+    windows: TimeWindows | session, times: Column, keys: list[Any], columns: list[Column]
+) -> Iterator[tuple[list[Any], list[Column]]]:
     """Prefix each group key with its window start and end, or for sessions with the row's time twice."""
     if not set(map(type, times)) <= {int, NoneType}:  # A column named rowtime can have any type.
         times = milliseconds(times)
@@ -314,7 +315,7 @@ def _in_windows(
 
 
 def _sessions(
-    windows: session, folds: Sequence[AggregateCall], keys: list[Any], partials: list[list[Any]]
+    windows: session, folds: Sequence[AggregateCall], keys: list[Any], partials: list[list[Partial]]
 ) -> tuple[list[Any], list[list[Any]]]:
     """Merge per-timestamp partial aggregates into session windows."""
     parts = [COUNT_ROWS.make(None), *(fold.aggregate for fold in folds)]

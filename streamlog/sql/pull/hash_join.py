@@ -19,9 +19,9 @@ import msgspec
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import provenance
 from streamlog.sql.columns.sort import GroupKeys, representatives
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.identity import are_several
 from streamlog.sql.functions.timestamps import to_timestamp
+from streamlog.sql.typedefs import Block, Column
 from streamlog.streams.rows.batch import has_none
 
 SMALL_ROWS: Final = 100_000
@@ -36,7 +36,7 @@ class HashJoinInput(msgspec.Struct):
     blocks: Blocks
     names: Sequence[str]
     """The columns of the blocks."""
-    keys: Callable[[Block, int], list[Sequence[Any]]]
+    keys: Callable[[Block, int], list[Column]]
     """A function that computes the join key columns of a block."""
     is_outer: bool
     """Whether rows without a match are in the result."""
@@ -117,13 +117,13 @@ class _Index:
     column. There is therefore one hash table for each combination of conversions that has been needed.
     """
 
-    def __init__(self, columns: Sequence[Sequence[Any]], count: int) -> None:
+    def __init__(self, columns: Sequence[Column], count: int) -> None:
         self._columns, self._count = columns, count
         self._types = [set(map(type, representatives(column))) for column in columns]
         self._tables: dict[tuple[str, ...], tuple[dict[Any, Any], bool]] = {}
 
     def pairs(
-        self, columns: Sequence[Sequence[Any]], count: int
+        self, columns: Sequence[Column], count: int
     ) -> Iterator[tuple[range, Sequence[int], Sequence[int]]]:
         """Match a block's key columns. Yield ranges of its rows, with the rows and held positions of their pairs."""
         conversions = tuple(
@@ -164,7 +164,7 @@ def _conversion(types: set[type]) -> str:
     return "float" if {float, Decimal} <= types else ""
 
 
-def _keys(columns: Sequence[Sequence[Any]], count: int, conversions: Sequence[str]) -> Sequence[Any]:
+def _keys(columns: Sequence[Column], count: int, conversions: Sequence[str]) -> Sequence[Any]:
     """Return the hash key of each row: the value of a single column, or else a tuple."""
     converted = []
     for column, conversion in zip(columns, conversions, strict=True):
@@ -208,7 +208,7 @@ def _joined(
     names: Sequence[str],
     block: Block,
     rows: Sequence[int],
-    held: Mapping[str, Sequence[Any]],
+    held: Mapping[str, Column],
     partners: Sequence[int],
 ) -> Block:
     """Build the named columns for pairs of a block's rows and held rows. A range of rows is the whole block."""

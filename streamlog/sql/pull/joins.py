@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from datetime import datetime
 from functools import partial, reduce
-from typing import Any
 
 import msgspec
 
@@ -20,12 +19,12 @@ from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named, QueryInput, filtered, is_repeatable
 from streamlog.sql.columns.ranges import Ranges, Seekable
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.pull.hash_join import Blocks, HashJoinInput, ResidualCondition, hash_join
+from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
 
 
 class JoinSource(msgspec.Struct):
@@ -53,7 +52,7 @@ class JoinedRows:
         text: str,
         joins: Sequence[syntax.Join],
         sides: Sequence[JoinSource],
-        parameters: Sequence[Any],
+        parameters: Parameters,
         where: syntax.Expression | None,
         keeps_order: bool,
     ) -> None:
@@ -244,7 +243,7 @@ def _keys(
     are_times: Sequence[bool],
     block: Block,
     count: int,
-) -> list[Sequence[Any]]:
+) -> list[Column]:
     """Compute join key columns, converting those that are compared with a date or timestamp to timestamps."""
     columns = [rows.compute(expression, block, count) for expression in expressions]
     return [
@@ -253,7 +252,7 @@ def _keys(
     ]
 
 
-def _timestamp(value: Any) -> datetime | None:
+def _timestamp(value: SqlValue) -> datetime | None:
     try:
         return None if value is None else to_timestamp(value)
     except (ValueError, TypeError, OverflowError):

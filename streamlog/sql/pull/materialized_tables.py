@@ -23,10 +23,11 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
 from streamlog.errors import IllegalStateError
 from streamlog.sql import syntax
-from streamlog.sql.columns.topic_source import NO_PARTITION, Block, TopicSource
+from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.typedefs import Block, Parameters
 from streamlog.streams.rows.formats import written_key
 
 if TYPE_CHECKING:
@@ -85,7 +86,7 @@ class MaterializedTable:
         self._types = [persistent.plan.rows.check(group).type for group in persistent.plan.groups]
         self._view: tuple[Streams, StoreView] | None = None
         self._compared: list[_Compared] = []
-        self.parameters: Sequence[Any] = ()
+        self.parameters: Parameters = ()
 
     @property
     def columns(self) -> Mapping[str, SqlType]:
@@ -98,7 +99,7 @@ class MaterializedTable:
     def look_at_all(self) -> bool:
         return False
 
-    def narrowed(self, where: syntax.Expression | None, parameters: Sequence[Any]) -> MaterializedTable:
+    def narrowed(self, where: syntax.Expression | None, parameters: Parameters) -> MaterializedTable:
         """Return a copy that reads only the keys and windows that can match the WHERE clause."""
         found = (
             []

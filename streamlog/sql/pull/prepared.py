@@ -6,7 +6,6 @@ parameters until the catalogue or a function that it calls changes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -19,6 +18,7 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.sources import ask, depends
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -44,7 +44,7 @@ class PreparedQueries:
         self._context = context
         self._kept: dict[Any, _Ready] = {}
 
-    def ask(self, text: str, query: syntax.Query, parameters: Sequence[Any]) -> ColumnarResult:
+    def ask(self, text: str, query: syntax.Query, parameters: Parameters) -> ColumnarResult:
         """Execute a pull query, reusing its compiled form if possible.
 
         Raises:

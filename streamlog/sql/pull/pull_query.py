@@ -29,7 +29,6 @@ from streamlog.sql.columns.plan import (
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.sort import GroupKeys, ordered
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_functions import over
 from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import SqlType
@@ -38,8 +37,9 @@ from streamlog.sql.parsing.tree_transforms import changed, conditions_of, parts_
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.pull.group_by import grouped
 from streamlog.sql.pull.top_rows import TopRows
+from streamlog.sql.typedefs import Block, Column, Parameters
 
-Chunk = tuple[int, list[Sequence[Any]]]
+Chunk = tuple[int, list[Column]]
 """A number of result rows, and their columns."""
 _EXPLODED_ROWS: Final = 256
 """The number of input rows that are exploded at a time. Each can become many rows."""
@@ -50,7 +50,7 @@ class ColumnarResult(msgspec.Struct):
 
     names: list[str]
     types: list[SqlType]
-    columns: list[Sequence[Any]]
+    columns: list[Column]
 
     @property
     def rows(self) -> Rows:
@@ -58,7 +58,7 @@ class ColumnarResult(msgspec.Struct):
 
 
 def answer(
-    text: str, query: syntax.Query, table: QueryInput, parameters: Sequence[Any], time: syntax.Expression
+    text: str, query: syntax.Query, table: QueryInput, parameters: Parameters, time: syntax.Expression
 ) -> ColumnarResult:
     """Plan and execute a pull query. The arguments are those of `PullQuery`.
 
@@ -81,7 +81,7 @@ class PullQuery:
         text: str,
         query: syntax.Query,
         table: QueryInput,
-        parameters: Sequence[Any],
+        parameters: Parameters,
         time: syntax.Expression,
     ) -> None:
         """Plan and validate the query.
@@ -176,7 +176,7 @@ class PullQuery:
         self._overs.append(node)
         return syntax.Name(f"over {len(self._overs) - 1}", at=node.at, width=node.width)
 
-    def bind(self, parameters: Sequence[Any]) -> None:
+    def bind(self, parameters: Parameters) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the original values.
 
         The table must not be `Seekable`, because it would keep the ranges of the original values.
@@ -272,7 +272,7 @@ class PullQuery:
         block: Block,
         count: int,
         known: dict[int, Sequence[Any]],
-    ) -> list[Sequence[Any]]:
+    ) -> list[Column]:
         """Evaluate expressions. `known` caches columns by `id()`, since ORDER BY can repeat a selected one."""
         for expression in expressions:
             if id(expression) not in known:

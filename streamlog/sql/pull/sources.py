@@ -22,7 +22,7 @@ from streamlog.sql.columns.plan import QueryInput
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import NewFields, find_unknown_column
 from streamlog.sql.columns.scan import Scan
-from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
@@ -33,6 +33,7 @@ from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.subqueries import SingleRow, Subquery
+from streamlog.sql.typedefs import Block, Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -46,7 +47,7 @@ _UNORDERED: Final = (
 """Aggregates whose result does not depend on the order of the rows."""
 
 
-def ask(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> ColumnarResult:
+def ask(context: Context, text: str, query: syntax.Query, parameters: Parameters) -> ColumnarResult:
     """Resolve the sources of a pull query and execute it.
 
     Raises:
@@ -95,7 +96,7 @@ class _Untyped:
 class _Statement:
     """The planner of one statement. All its queries share the inferred columns and the current time."""
 
-    def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> None:
+    def __init__(self, context: Context, text: str, query: syntax.Query, parameters: Parameters) -> None:
         self._context, self._text, self._query, self._parameters = context, text, query, parameters
         self._sources: dict[tuple[str, bool], tuple[TopicSource | MaterializedTable, bool]] = {}
         self._new_fields: list[NewFields] = []

@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import reduce
 from itertools import chain
-from typing import Any, Final
+from typing import Final
 
 from streamlog.sql.columns.ranges import Ranges
 from streamlog.sql.columns.sort import keys_of
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.types import SqlType, wider
 from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated
+from streamlog.sql.typedefs import Block, Column
 
 _BUFFERED_ROWS: Final = 50_000
 
@@ -103,5 +103,5 @@ def _compared(left: Chunk, right: Chunk, keeps_common: bool) -> Chunk:
     return _taken(columns, rows)
 
 
-def _taken(columns: Sequence[Sequence[Any]], rows: Sequence[int]) -> Chunk:
+def _taken(columns: Sequence[Column], rows: Sequence[int]) -> Chunk:
     return len(rows), [list(map(column.__getitem__, rows)) for column in columns]

@@ -12,6 +12,7 @@ from typing import Any
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.sort import ordered, representatives
+from streamlog.sql.typedefs import Column, SqlValue
 
 
 class TopRows:
@@ -24,7 +25,7 @@ class TopRows:
         self._columns: list[list[Any]] = [[] for _ in range(width)]
         self._cutoff: Any = None
 
-    def candidates(self, keys: Sequence[Any]) -> list[int]:
+    def candidates(self, keys: Column) -> list[int]:
         """Return the indexes of the rows that can enter the result, given their first sort key."""
         rows = list(compress(range(len(keys)), self._within(keys, self._cutoff)))
         if len(rows) > 2 * self._limit:  # For example, the newest rows of input that is in time order.
@@ -49,7 +50,7 @@ class TopRows:
                 pass
         return [True] * len(keys)
 
-    def add(self, columns: Sequence[Sequence[Any]]) -> None:
+    def add(self, columns: Sequence[Column]) -> None:
         """Add rows."""
         for kept, column in zip(self._columns, columns, strict=True):
             kept.extend(column)
@@ -57,7 +58,7 @@ class TopRows:
             self._columns = self.columns()
             self._cutoff = self._columns[self._first_key][-1]
 
-    def columns(self) -> list[list[Any]]:
+    def columns(self) -> list[list[SqlValue]]:
         """Return the result in sort order."""
         rows = ordered(self._columns[self._first_key :], self._order)[: self._limit]
         return [list(map(column.__getitem__, rows)) for column in self._columns]

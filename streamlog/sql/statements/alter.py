@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -14,12 +14,13 @@ from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options
 from streamlog.sql.persistent.catalogue.declarations import declared
 from streamlog.sql.statements.definitions import done, find_declared
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
-def alter(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def alter(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute ALTER ... ADD COLUMN. Existing queries keep their result columns."""
     statement = part.statement
     assert isinstance(statement, syntax.Alter)

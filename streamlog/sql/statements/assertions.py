@@ -25,6 +25,7 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.sql.statements.definitions import done, find_declared
+from streamlog.sql.typedefs import Parameters, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -50,7 +51,7 @@ class AssertedOffsets:
         return number
 
 
-def assert_it(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def assert_it(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute an ASSERT statement.
 
     Raises:
@@ -111,7 +112,7 @@ def _properties(context: Context, topic: str, declared: Declaration | None) -> d
     return properties
 
 
-def _assert_record(context: Context, text: str, statement: syntax.Assert, parameters: Sequence[Any]) -> None:
+def _assert_record(context: Context, text: str, statement: syntax.Assert, parameters: Parameters) -> None:
     context.catch_up([statement.name])
     known = find_declared(context, text, statement, statement.name)
     source = context.planner.topic(known.topic, known)
@@ -157,7 +158,7 @@ def _assert_record(context: Context, text: str, statement: syntax.Assert, parame
         )
 
 
-def _shown(names: Sequence[str], values: Sequence[Any]) -> str:
+def _shown(names: Sequence[str], values: Sequence[SqlValue]) -> str:
     return ", ".join(f"{name}={value!r}" for name, value in zip(names, values, strict=True))
 
 

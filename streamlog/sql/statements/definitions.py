@@ -28,12 +28,13 @@ from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import SEMANTICS
 from streamlog.sql.statements.schema_columns import exact_columns, register_schemas, with_schema_columns
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
-def create(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def create(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute CREATE STREAM or CREATE TABLE over a topic."""
     made = part.statement
     assert isinstance(made, syntax.Create)
@@ -62,7 +63,7 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Seque
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 
-def create_as(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def create_as(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute CREATE STREAM or CREATE TABLE ... AS SELECT and start its persistent query."""
     made = part.statement
     assert isinstance(made, syntax.CreateAs)
@@ -186,7 +187,7 @@ def _check_inferred_time(context: Context, text: str, node: syntax.Node, known: 
         raise error_at(text, node.at, node.width, message)
 
 
-def drop(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def drop(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute DROP STREAM or DROP TABLE, terminating the query that fills it."""
     made = part.statement
     assert isinstance(made, syntax.Drop)

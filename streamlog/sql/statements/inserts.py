@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.rows import Rows
@@ -20,12 +19,13 @@ from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.statements.definitions import done, find_written, refuse_loop
 from streamlog.sql.statements.queries import insert_query_name
+from streamlog.sql.typedefs import Parameters, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
-def insert_values(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def insert_values(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     made = part.statement
     assert isinstance(made, syntax.InsertValues)
     target = find_written(context, text, made, made.name)
@@ -76,13 +76,13 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
     return done(f"wrote {len(records)} records")
 
 
-def _time_ms(value: Any) -> int | None:
+def _time_ms(value: SqlValue) -> int | None:
     """Convert a ROWTIME value to milliseconds, or return None if it is not a valid timestamp."""
     moment = value if isinstance(value, int) else cast(value, TIMESTAMP)
     return None if moment is None else to_ms(moment)
 
 
-def insert_query(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def insert_query(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute INSERT INTO ... SELECT, starting a persistent query that fills an existing stream or table."""
     made = part.statement
     assert isinstance(made, syntax.InsertQuery)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -18,6 +18,7 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 _DONE = {"PAUSE": "paused", "RESUME": "resumed", "TERMINATE": "terminated"}
 
 
-def control(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def control(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute PAUSE, RESUME or TERMINATE for one query or for ALL, in every process of the cluster."""
     statement = part.statement
     assert isinstance(statement, syntax.Control)
@@ -109,7 +110,7 @@ def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Cat
     return entry
 
 
-def explain(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def explain(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning."""
     statement = part.statement
     assert isinstance(statement, syntax.Explain)

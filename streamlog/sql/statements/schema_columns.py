@@ -5,8 +5,7 @@ The columns are written into the stored statement, so a stream keeps them when i
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
@@ -19,13 +18,14 @@ from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import quoted, type_text
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, options_of
 from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.typedefs import OptionValues
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.sql.context import Context
 
 
-def _format(options: Mapping[str, Any], part: str) -> str | None:
+def _format(options: OptionValues, part: str) -> str | None:
     format = options.get(f"{part}_format", options.get("format"))
     return format if format in SCHEMA_TYPES else None
 
@@ -99,7 +99,7 @@ def _with_columns(create: str, columns: str, has_list: bool) -> str:
     return create[: word.at] + (f", {columns}" if has_list else f"({columns}) ") + create[word.at :]
 
 
-def exact_columns(columns: dict[str, SqlType], options: Mapping[str, Any]) -> dict[str, SqlType]:
+def exact_columns(columns: dict[str, SqlType], options: OptionValues) -> dict[str, SqlType]:
     """Return the result columns of a query. With a schema, a column that has had only integers is a BIGINT."""
     if _format(options, "value") is None:
         return columns

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError
@@ -17,11 +17,12 @@ from streamlog.sql.lexer import TEXT_CHARS_MAX, error_at, words_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse_parts
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.statements.type_aliases import definition_of
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
-Execute = Callable[[str, ScriptStatement, Sequence[Any]], Rows]
+Execute = Callable[[str, ScriptStatement, Parameters], Rows]
 _VARIABLE: Final = re.compile(r"\$\{(\w+)\}")
 _PROPERTIES: Final = {
     "auto.offset.reset": ("earliest",),
@@ -39,7 +40,7 @@ class Scripts:
         self._context, self._execute = context, execute
         self._variables: dict[str, str] = {}
 
-    def run(self, text: str, parameters: Sequence[Any]) -> Rows:
+    def run(self, text: str, parameters: Parameters) -> Rows:
         """Run all statements, and return the rows of the last.
 
         Raises:
@@ -69,7 +70,7 @@ class Scripts:
                 yield _substituted(text, start, word.at, values)
                 start = word.at + 1
 
-    def _run_part(self, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+    def _run_part(self, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
         statement = part.statement
         if isinstance(statement, syntax.Define):
             check_may_change(part.text)

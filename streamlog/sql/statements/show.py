@@ -17,6 +17,7 @@ from streamlog.sql.persistent.planner import query_of, sources_of, spelled
 from streamlog.sql.persistent.workers.error_policy import dead_letters_of
 from streamlog.sql.pull.pull_query import answer
 from streamlog.sql.statements.type_aliases import show_types
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -26,7 +27,7 @@ _OF_QUERIES: Final = ("sink", "clients", "lag", "skipped", "nulls", "dead_letter
 _OF_SOURCES: Final = ("key_format", "partitions", "read_queries", "write_queries", "statement")
 
 
-def show(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def show(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute SHOW or LIST."""
     statement = part.statement
     assert isinstance(statement, syntax.Show)
@@ -124,7 +125,7 @@ def _source_details(context: Context, entry: CatalogueEntry) -> tuple[Any, ...]:
     )
 
 
-def describe(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def describe(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute DESCRIBE. With EXTENDED, the message of the result has the topic, queries and their problems."""
     statement = part.statement
     assert isinstance(statement, syntax.Describe)
@@ -184,7 +185,7 @@ def _function(text: str, statement: syntax.Describe) -> Rows:
     raise error_at(text, statement.at, statement.width, f"there is no function {statement.name!r}")
 
 
-def print_topic(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def print_topic(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute PRINT, which returns the existing records of a topic, or one in every INTERVAL."""
     statement = part.statement
     assert isinstance(statement, syntax.Print)

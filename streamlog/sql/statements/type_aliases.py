@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
@@ -12,6 +11,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.statements.definitions import done
+from streamlog.sql.typedefs import Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -27,7 +27,7 @@ def definition_of(context: Context, name: str) -> str | None:
     return None if entry is None else entry.type
 
 
-def create_type(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def create_type(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute CREATE TYPE."""
     statement = part.statement
     assert isinstance(statement, syntax.CreateType)
@@ -44,7 +44,7 @@ def create_type(context: Context, text: str, part: ScriptStatement, parameters: 
     return done(f"created type {name}")
 
 
-def drop_type(context: Context, text: str, part: ScriptStatement, parameters: Sequence[Any]) -> Rows:
+def drop_type(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
     """Execute DROP TYPE. Streams, tables and queries that were created with the alias keep its definition."""
     statement = part.statement
     assert isinstance(statement, syntax.DropType)

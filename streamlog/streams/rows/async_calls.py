@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from streamlog.errors import IllegalStateError
 from streamlog.runtime import ThreadTask, new_lock, thread_pool
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     import asyncio
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     from queue import SimpleQueue
 
 F = TypeVar("F")
-Outcome: TypeAlias = tuple[Any, BaseException | None]
+Outcome: TypeAlias = tuple[Value, BaseException | None]
 """The result of a call and the exception that it raised. One of them is None."""
 
 CHECK_SECONDS: Final = 0.25
@@ -75,7 +76,7 @@ def needs_await(kind: type) -> bool:
     return kind is AsyncGeneratorType or hasattr(kind, "__await__")
 
 
-def resolved(result: Any) -> Any:
+def resolved(result: Value) -> Value:
     """Wait for an awaitable's result, or collect an async generator in a list. Return other values as is."""
     kind: type = type(result)
     if not needs_await(kind):
@@ -88,7 +89,7 @@ def resolved(result: Any) -> Any:
     return value
 
 
-def resolving(function: Callable[..., Any]) -> Callable[..., Any]:
+def resolving(function: Callable[..., Value]) -> Callable[..., Value]:
     """Return a function with the same name that passes each result of `function` through `resolved`."""
 
     def call(*arguments: Any) -> Any:
@@ -235,7 +236,7 @@ class PendingCalls:
         self._finished: SimpleQueue[tuple[int, Outcome]] = SimpleQueue()
         self.count = 0
 
-    def start_on_loop(self, number: int, call: Callable[[], Any]) -> None:
+    def start_on_loop(self, number: int, call: Callable[[], Value]) -> None:
         """Make a call on the event loop and await its result."""
         loop = self._loop = self._loop or self.runner.loop()
 
@@ -251,7 +252,7 @@ class PendingCalls:
         _call_soon(loop, start)
         self.count += 1
 
-    def start_in_thread(self, number: int, call: Callable[[], Any], threads: int) -> None:
+    def start_in_thread(self, number: int, call: Callable[[], Value], threads: int) -> None:
         """Make a blocking call in a pool of `threads` threads."""
 
         def run() -> None:
@@ -263,7 +264,7 @@ class PendingCalls:
         self.runner.pool(threads).submit(copy_context().run, run)
         self.count += 1
 
-    def wait(self) -> tuple[int, tuple[Any, Exception | None]]:
+    def wait(self) -> tuple[int, tuple[Value, Exception | None]]:
         """Wait for any call to finish, and return its number and outcome.
 
         Exceptions such as `SystemExit`, which are not failures of a record, are raised instead.

@@ -26,6 +26,7 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, TypeAlias, TypeVar
 
 from streamlog._native import speedups
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.record import Headers
@@ -51,11 +52,11 @@ class RowBatch:
     def __init__(
         self,
         keys: Later[list[bytes | None]],
-        values: Later[list[Any] | None],
+        values: Later[list[Value] | None],
         encoded: Later[list[bytes | None] | None],
         timestamps: Later[list[int]],
         order: Later[Sequence[int]],
-        olds: list[Any] | None = None,
+        olds: list[Value] | None = None,
         newest_ms: Later[int] | None = None,
         changes: Sequence[ChangelogRecords] | None = None,
         headers: Sequence[Headers] | None = None,
@@ -79,7 +80,7 @@ class RowBatch:
         return found
 
     @property
-    def values(self) -> list[Any] | None:
+    def values(self) -> list[Value] | None:
         found = self._values
         if callable(found):
             found = self._values = found()
@@ -123,7 +124,7 @@ class RowBatch:
         return f"<Rows {list(zip(self.keys, self.shown, self.timestamps, strict=True))!r:.200}>"
 
     @property
-    def shown(self) -> list[Any]:
+    def shown(self) -> list[Value]:
         """The decoded values if available, or else the serialized ones. Both are None for a tombstone."""
         values = self.values
         return values if values is not None else self.encoded or []
@@ -144,7 +145,7 @@ class RowBatch:
         low, high = bisect_left(order, first), bisect_left(order, last)
         return self._each(lambda column: column[low:high])
 
-    def with_values(self, values: list[Any], encoded: list[bytes | None] | None = None) -> RowBatch:
+    def with_values(self, values: list[Value], encoded: list[bytes | None] | None = None) -> RowBatch:
         """Return the same records with different values."""
         return RowBatch(
             self._keys,
@@ -193,14 +194,14 @@ def running_max(timestamps: Iterable[int], newest_ms: int = -1) -> list[int]:
     return found or [newest_ms := time if time > newest_ms else newest_ms for time in timestamps]
 
 
-def has_none(column: Sequence[Any]) -> bool:
+def has_none(column: Sequence[object]) -> bool:
     """Return whether any element is None."""
     found = None if _has_none is None else _has_none(column)
     # Most columns have no false element at all, and `all` confirms that in half the time of `in`.
     return not all(column) and None in column if found is None else bool(found)
 
 
-def types_in(column: Sequence[Any]) -> set[type]:
+def types_in(column: Sequence[object]) -> set[type]:
     """Return the exact types of the elements."""
     found: set[type] | None = None if _types_in is None else _types_in(column)
     return set(map(type, column)) if found is None else found

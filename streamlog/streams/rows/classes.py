@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.foreign_types import is_pydantic
+from streamlog.streams.rows.typedefs import Value
 
 _SCALARS: Final = (float, int, str)
 
@@ -81,7 +82,7 @@ def _all_classes() -> list[type]:
     return classes
 
 
-def contents_of(value: Any) -> list[Any]:
+def contents_of(value: Value) -> list[Any]:
     """Return the arguments from which `rebuild` recreates an instance of a supported class."""
     cls: Any = type(value)
     if isinstance(value, Enum):
@@ -98,7 +99,7 @@ def contents_of(value: Any) -> list[Any]:
     return [{name: getattr(value, name) for name in field_names(cls)} | attributes]
 
 
-def rebuild(cls: Any, attributes: Any, *rest: Any) -> Any:
+def rebuild(cls: Any, attributes: Any, *rest: Any) -> Value:
     """Recreate an instance from the result of `contents_of`."""
     if issubclass(cls, Enum):
         return cls(attributes)

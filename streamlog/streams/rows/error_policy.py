@@ -12,7 +12,7 @@ smaller batches until a single record fails.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import ConfigError, SerializationError, StreamProcessingError
 from streamlog.errors.schemas import is_fault_of_record
@@ -20,6 +20,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.async_calls import resolved
+from streamlog.streams.rows.typedefs import OnError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,7 +37,7 @@ _ALLOWED: Final = "'raise', 'skip' or a callable (record, exception)"
 class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
-    def __init__(self, cluster: Cluster, on_error: Any, dead_letters: str | None) -> None:
+    def __init__(self, cluster: Cluster, on_error: OnError, dead_letters: str | None) -> None:
         self._cluster = cluster
         self._on_error = on_error
         self.dead_letters = dead_letters

@@ -11,6 +11,7 @@ from streamlog.config.durations import format_duration
 from streamlog.errors import ConfigError, InvalidTimestampError
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import types_in
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -109,7 +110,7 @@ def _identity_of(function: Any) -> object:
 
 
 def _each(
-    fill: Callable[[list[Any], Iterator[Any]], None], given: list[Any], errors: dict[int, Exception]
+    fill: Callable[[list[Any], Iterator[Any]], None], given: list[Value], errors: dict[int, Exception]
 ) -> list[Any]:
     """Compute a result for each element. Where that fails, use None and add the error by its index."""
     results: list[Any] = []
@@ -123,7 +124,7 @@ def _each(
             results.append(None)
 
 
-def to_ms(value: Any) -> int:
+def to_ms(value: Value) -> int:
     """Convert a number, ISO 8601 string or datetime to milliseconds since the epoch. Naive times are UTC.
 
     Raises:

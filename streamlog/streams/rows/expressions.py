@@ -18,8 +18,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
 from streamlog.streams.rows.signatures import check_signature
+from streamlog.streams.rows.typedefs import ComputeColumn, Value
 
-Function: TypeAlias = Callable[[Any], Any]
+Function: TypeAlias = Callable[[Value], Value]
 
 _BINARY: Final = {
     "add": "+", "sub": "-", "mul": "*", "truediv": "/", "floordiv": "//", "mod": "%", "pow": "**",
@@ -117,7 +118,7 @@ class Expression:
             "(" + pattern.format(*sides) + ")", self._fields + fields, self._constants + constants, text
         )
 
-    def _compiled(self, by_item: bool) -> Callable[[list[Any]], list[Any]]:
+    def _compiled(self, by_item: bool) -> ComputeColumn:
         """Compile the loop over a column, reading fields as items if `by_item` and else as attributes."""
         names: dict[str, object] = {f"c{number}": value for number, value in enumerate(self._constants)}
         readers = {}
@@ -196,7 +197,7 @@ class ColumnFunction:
             self._function = self._unchecked = resolving(given)
         elif self._expression is None and may_return_awaitable(given):
             self._function, self.may_defer = resolving(given), True
-        self._loops: dict[bool, Callable[[list[Any]], list[Any]]] = {}
+        self._loops: dict[bool, ComputeColumn] = {}
 
     def __repr__(self) -> str:
         return self.name
@@ -222,7 +223,7 @@ class ColumnFunction:
         """Whether it returns the value itself."""
         return self._expression is not None and self._expression._template == "{r}"
 
-    def of(self, values: list[Any]) -> list[Any]:
+    def of(self, values: list[Value]) -> list[Value]:
         """Return the result for each value. Exceptions from the function or expression propagate."""
         if self._expression is None:
             return list(map(self._function, values))
@@ -230,17 +231,17 @@ class ColumnFunction:
             return values
         return self._loop(values)(values) if values else []
 
-    def fill(self, results: list[Any], values: Iterator[Any]) -> None:
+    def fill(self, results: list[Value], values: Iterator[Value]) -> None:
         """Append the result for each value.
 
         After an exception, `len(results)` is the index of the failed value, and `values` resumes after it.
         """
         results.extend(map(self._unchecked, values))
 
-    def _one(self, value: Any) -> Any:
+    def _one(self, value: Value) -> Value:
         return self._loop([value])([value])[0]
 
-    def _loop(self, values: list[Any]) -> Callable[[list[Any]], list[Any]]:
+    def _loop(self, values: list[Value]) -> ComputeColumn:
         assert self._expression is not None
         by_item = isinstance(next((value for value in values if value is not None), None), dict)
         if by_item not in self._loops:
@@ -248,7 +249,7 @@ class ColumnFunction:
         return self._loops[by_item]
 
 
-def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Any]) -> Function:
+def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Value]) -> Function:
     """Convert a function of a key and a value to a function of a pair, whose key is still serialized.
 
     Raises:

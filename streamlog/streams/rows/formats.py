@@ -38,6 +38,7 @@ from streamlog.errors import ConfigError, DeserializationError, SerializationErr
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -74,10 +75,10 @@ class Format:
     id_headers: tuple[str, ...] = ()
     """The headers that may hold the id of a value's schema."""
 
-    def __init__(self, name: str, codec: serde.Serde[Any]) -> None:
+    def __init__(self, name: str, codec: serde.Serde[Value]) -> None:
         self.name = name
-        self.decode_one: Callable[[bytes], Any] = codec.deserialize
-        self.encode_one: Callable[[Any], bytes | None] = codec.serialize
+        self.decode_one: Callable[[bytes], Value] = codec.deserialize
+        self.encode_one: Callable[[Value], bytes | None] = codec.serialize
 
     def __repr__(self) -> str:
         return f"<Format {self.name}>"
@@ -98,16 +99,16 @@ class Format:
         """Return a format that decodes at least these fields of each value."""
         return self
 
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         """Decode a column. Raise the exception of the first value that fails."""
         decode = self.decode_one
         return [None if value is None else decode(value) for value in column]
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         encode = self.encode_one
         return [None if value is None else encode(value) for value in column]
 
-    def fill(self, results: list[Any], column: Iterator[bytes | None]) -> None:
+    def fill(self, results: list[Value], column: Iterator[bytes | None]) -> None:
         """Append each decoded value to `results`.
 
         After an exception, `len(results)` is the index of the value that failed, and `column` resumes after it.
@@ -117,15 +118,15 @@ class Format:
 
 
 class _Bytes(Format):
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         return column
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         return _as_written(column, self.name)
 
 
 class _Text(Format):
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         try:
             text = b"\n".join(column).decode()  # type: ignore[arg-type]
         except TypeError:  # some values are None
@@ -133,7 +134,7 @@ class _Text(Format):
         lines = text.split("\n")
         return lines if len(lines) == len(column) else super().decode(column)
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         try:
             return list(map(str.encode, column))
         except TypeError:
@@ -170,7 +171,7 @@ class _Json(Format):
             msgspec.defstruct("Fields", [(name, Any) for name in sorted(fields)], gc=False), self._nonce
         )
 
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         if self._decode_array is None or len(column) < 2:
             return super().decode(column)
         try:
@@ -185,7 +186,7 @@ class _Json(Format):
             return super().decode(column)
         return found[::2]
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         if self._adapter is not None:
             validate = self._adapter.validate_python  # converts a dict, and returns an instance as it is
             return super().encode([None if value is None else validate(value) for value in column])
@@ -203,7 +204,7 @@ class _MessagePack(Format):
 class _Written(Format):
     """The format of outputs that have none, which depends on the type of each value."""
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         return _as_written(column, None)
 
 
@@ -223,21 +224,21 @@ class _Exact(Format):
         self.is_typed = base.is_typed
         self._base, self._tagger = base, Tagger(declared)
 
-    def _lossless(self, column: list[Any]) -> Bytes | None:
+    def _lossless(self, column: list[Value]) -> Bytes | None:
         """Return a column in the base format. Return None, or raise, if that would alter any value."""
         raise NotImplementedError
 
-    def _try_lossless(self, column: list[Any]) -> Bytes | None:
+    def _try_lossless(self, column: list[Value]) -> Bytes | None:
         try:
             return self._lossless(column)
         except Exception:
             return None
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         encoded = self._try_lossless(column)
         return Tagged(super().encode(column)) if encoded is None else encoded
 
-    def _encode_one(self, value: Any) -> bytes | None:
+    def _encode_one(self, value: Value) -> bytes | None:
         encoded = self._try_lossless([value])
         if encoded is not None:
             return encoded[0]
@@ -249,7 +250,7 @@ class _Exact(Format):
                 f"cannot store this value: {reason}. State can hold {SUPPORTED}", given=type(value).__name__
             ) from None
 
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         try:
             return self._base.decode(column)
         except Exception as error:  # some values are tagged
@@ -257,7 +258,7 @@ class _Exact(Format):
                 raise
             return super().decode(column)
 
-    def _decode_one(self, data: bytes) -> Any:
+    def _decode_one(self, data: bytes) -> Value:
         if data[:1] != self.marker:
             return self._base.decode_one(data)
         try:
@@ -269,7 +270,7 @@ class _Exact(Format):
 class _ExactJson(_Exact):
     _containers: frozenset[type] = frozenset({list, dict})
 
-    def _lossless(self, column: list[Any]) -> Bytes | None:
+    def _lossless(self, column: list[Value]) -> Bytes | None:
         data = _encode_builtin_lines(column)  # before `_is_plain`, because it raises for a cyclic value
         has_null = b"null" in data  # None, NaN or infinity
         if not _is_plain(column, _JSON_SCALARS, self._containers, {str}, has_null):
@@ -284,7 +285,7 @@ class _ExactNumbers(_ExactJson):
     is_small = True
     _containers = frozenset({list, dict, tuple})
 
-    def _lossless(self, column: list[Any]) -> Bytes | None:
+    def _lossless(self, column: list[Value]) -> Bytes | None:
         # A number that JSON alters becomes a string or null, so a search of the bytes replaces the type check.
         data = _encode_builtin_lines(column)
         return super()._lossless(column) if b'"' in data or b"n" in data else _lines(data)
@@ -293,7 +294,7 @@ class _ExactNumbers(_ExactJson):
 class _ExactTyped(_Exact):
     """JSON of a declared type. Only a round trip shows whether a value matches the declaration."""
 
-    def _lossless(self, column: list[Any]) -> Bytes | None:
+    def _lossless(self, column: list[Value]) -> Bytes | None:
         encoded = self._base.encode(column)
         return encoded if self._base.decode(encoded) == column else None
 
@@ -301,7 +302,7 @@ class _ExactTyped(_Exact):
 class _AlwaysTagged(_Exact):
     """The exact variant of a format that can only decode."""
 
-    def _lossless(self, column: list[Any]) -> Bytes | None:
+    def _lossless(self, column: list[Value]) -> Bytes | None:
         return None
 
 
@@ -309,7 +310,7 @@ class _ExactMessagePack(_Exact):
     marker = b"\xc1"  # the one byte that MessagePack never uses
     _scalars: Final = _JSON_SCALARS | {bytes}
 
-    def _lossless(self, column: list[Any]) -> Bytes | None:
+    def _lossless(self, column: list[Value]) -> Bytes | None:
         encoded = self._base.encode(column)
         return (
             encoded if _is_plain(column, self._scalars, frozenset({list, dict}), {str, int}, False) else None
@@ -317,7 +318,7 @@ class _ExactMessagePack(_Exact):
 
 
 def _is_plain(
-    values: list[Any],
+    values: list[Value],
     scalars: frozenset[type],
     containers: frozenset[type],
     keys: set[type],
@@ -367,7 +368,7 @@ def numbers_format(json: Format) -> Format:
     return _ExactNumbers(json)
 
 
-def json_column(column: list[Any]) -> Bytes:
+def json_column(column: list[Value]) -> Bytes:
     """Encode each value as JSON."""
     return _lines(_encode_lines(column))
 
@@ -377,7 +378,7 @@ def _lines(data: bytes) -> Bytes:
     return lines
 
 
-def _as_written(column: list[Any], only: str | None) -> Bytes:
+def _as_written(column: list[Value], only: str | None) -> Bytes:
     kinds = types_in(column)
     if kinds <= {bytes, type(None)}:
         return column
@@ -395,14 +396,14 @@ def _as_written(column: list[Any], only: str | None) -> Bytes:
     return [None if value is None else written(value) for value in column]
 
 
-def written(value: Any) -> bytes:
+def written(value: Value) -> bytes:
     """Encode a value that has no format: bytes unchanged, a string as UTF-8 and anything else as JSON."""
     if isinstance(value, bytes):
         return bytes(value)
     return value.encode() if isinstance(value, str) else _encode_json(value)
 
 
-def written_key(value: Any) -> bytes:
+def written_key(value: Value) -> bytes:
     """Encode a key like `written`, but so that equal dicts give equal bytes."""
     if type(value) is str:
         return value.encode()
@@ -411,7 +412,7 @@ def written_key(value: Any) -> bytes:
     return written(value) if isinstance(value, (str, bytes)) else _encode_key(value)
 
 
-def written_keys(keys: list[Any]) -> list[bytes | None]:
+def written_keys(keys: list[Value]) -> list[bytes | None]:
     """Encode a column of keys with `written_key`."""
     try:
         return list(map(str.encode, keys))

@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from streamlog._native import speedups
+from streamlog.streams.rows.typedefs import Value
 
 COUNT, SUM, MIN, MAX, LISTS = range(5)
 """The operations of `fold_groups`."""
@@ -21,7 +22,7 @@ _number_keys = getattr(speedups, "number_keys", None)
 _fold_groups = getattr(speedups, "fold_groups", None)
 
 
-def number_keys(numbers: dict[Any, int], keys: Sequence[Any]) -> list[int]:
+def number_keys(numbers: dict[Any, int], keys: Sequence[object]) -> list[int]:
     """Return the number of each key. A key that is not in `numbers` is added with the next number."""
     groups: list[int] | None = None if _number_keys is None else _number_keys(numbers, keys)
     if groups is not None:
@@ -32,7 +33,7 @@ def number_keys(numbers: dict[Any, int], keys: Sequence[Any]) -> list[int]:
     return list(map(numbers.__getitem__, keys))
 
 
-def fold_groups(operation: int, groups: Sequence[int], count: int, column: Sequence[Any]) -> list[Any]:
+def fold_groups(operation: int, groups: Sequence[int], count: int, column: Sequence[Value]) -> list[Value]:
     """Reduce the values of each group, in order.
 
     Args:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.typedefs import Value
 
 
 class NumberColumn(ColumnFunction):
@@ -14,10 +14,10 @@ class NumberColumn(ColumnFunction):
 
     __slots__ = ()
 
-    def of(self, values: list[Any]) -> list[Any]:
+    def of(self, values: list[Value]) -> list[Value]:
         found = super().of(values)
         sum([value for value in found if value is not None] if has_none(found) else found)
         return found
 
-    def fill(self, results: list[Any], values: Iterator[Any]) -> None:
+    def fill(self, results: list[Value], values: Iterator[Value]) -> None:
         results.extend(None if value is None else 0 + value for value in map(self._function, values))

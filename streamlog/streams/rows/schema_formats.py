@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
@@ -17,6 +17,7 @@ from streamlog.schemas import frames
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.serdes import Bound
 from streamlog.streams.rows.formats import Bytes, Format, exact_format
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -33,7 +34,7 @@ class SchemaFormat(Format):
     fields = FIELDS
 
     def __init__(
-        self, codec: serde.SchemaSerde[Any], is_key: bool, application: str, cluster: Callable[[], Cluster]
+        self, codec: serde.SchemaSerde[Value], is_key: bool, application: str, cluster: Callable[[], Cluster]
     ) -> None:
         """`cluster` is called on first use, because an application may open its cluster late."""
         super().__init__(codec.name, serde.Serde(self._encode_one, self._decode_one))
@@ -49,13 +50,13 @@ class SchemaFormat(Format):
             self._bound[topic] = Bound(self.serde, registry_of(self._cluster()), topic, self._is_key)
         return self._bound[topic]
 
-    def _decode_one(self, data: bytes) -> Any:
+    def _decode_one(self, data: bytes) -> Value:
         return self.bound(self._own_topic).deserialize(data)
 
-    def _encode_one(self, value: Any) -> bytes:
+    def _encode_one(self, value: Value) -> bytes:
         return self.bound(self._own_topic).serialize(value)
 
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         decode = self.bound(self._own_topic).deserialize
         return [None if data is None else decode(data) for data in column]
 

@@ -14,6 +14,7 @@ from operator import ne, neg
 from typing import Any, Final, NamedTuple
 
 from streamlog.streams.rows.batch import types_in
+from streamlog.streams.rows.typedefs import Value
 
 _NUMBER, _NAN, _STRING, _OTHER, _NULL = range(1, 6)
 """The classes of values, in ascending order. None can also come first."""
@@ -24,7 +25,7 @@ _ORDERED: Final = frozenset({int, str, bytes, date, datetime})
 class SortColumn(NamedTuple):
     """A function that computes a column from rows, and the direction in which that column is sorted."""
 
-    compute: Callable[[list[Any]], Sequence[Any]]
+    compute: Callable[[list[Value]], Sequence[Value]]
     is_descending: bool = False
     nulls_first: bool = False
 
@@ -35,7 +36,7 @@ class SortOrder:
     def __init__(self, *columns: SortColumn) -> None:
         self._columns = columns
 
-    def indexes(self, rows: list[Any], ties: Iterable[int] | None = None) -> list[int]:
+    def indexes(self, rows: list[Value], ties: Iterable[int] | None = None) -> list[int]:
         """Return the indexes of the rows in sorted order. Equal rows keep their order, or get that of `ties`."""
         indexes = list(range(len(rows)) if ties is None else ties)
         for column in reversed(self._columns):
@@ -47,7 +48,7 @@ class SortOrder:
                 indexes.sort(key=[_key(value, column) for value in values].__getitem__)
         return indexes
 
-    def keys(self, rows: list[Any], *last: Sequence[Any]) -> list[tuple[Any, ...]]:
+    def keys(self, rows: list[Value], *last: Sequence[Any]) -> list[tuple[Any, ...]]:
         """Return a tuple for each row that sorts like the row. The columns in `last` are appended to them."""
         parts = [_key_columns(column.compute(rows), column) for column in self._columns if rows]
         if not parts and not last:
@@ -55,11 +56,11 @@ class SortOrder:
         return list(zip(*chain.from_iterable(parts), *last, strict=True))
 
 
-def _are_numbers(values: Sequence[Any], kinds: set[type]) -> bool:
+def _are_numbers(values: Sequence[Value], kinds: set[type]) -> bool:
     return kinds <= {int, float} and (float not in kinds or not any(map(ne, values, values)))
 
 
-def _key_columns(values: Sequence[Any], column: SortColumn) -> Sequence[Any]:
+def _key_columns(values: Sequence[Value], column: SortColumn) -> Sequence[Any]:
     """Return the results of `_key` as two columns."""
     if not _are_numbers(values, types_in(values)):
         return list(zip(*map(_key, values, repeat(column)), strict=True))
@@ -68,7 +69,7 @@ def _key_columns(values: Sequence[Any], column: SortColumn) -> Sequence[Any]:
     return repeat(_NUMBER, len(values)), values
 
 
-def _key(value: Any, column: SortColumn) -> tuple[int, Any]:
+def _key(value: Value, column: SortColumn) -> tuple[int, Any]:
     """Return the class of a value, and what it is compared by within that class."""
     if value is None:
         return -_NULL if column.nulls_first else _NULL, 0
@@ -92,7 +93,7 @@ class _Reversed:
 
     __slots__ = ("value",)
 
-    def __init__(self, value: Any) -> None:
+    def __init__(self, value: Value) -> None:
         self.value = value
 
     def __eq__(self, other: object) -> bool:

@@ -19,12 +19,13 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from zlib import crc32
 
 import msgspec
 
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.typedefs import AnyStore
 
 if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
@@ -53,11 +54,13 @@ EVERY: Final = "every"
 CLOCK: Final = "processing_time"
 """The kind of node that replaces timestamps with wall-clock times."""
 
+T = TypeVar("T")
+
 Operate: TypeAlias = Callable[..., Any]
 """An open step. It takes each parent's output for the batch, or None, and returns its own output."""
 
 
-def handed_on(rows: Any) -> Any:
+def handed_on(rows: T) -> T:
     """Return the rows unchanged."""
     return rows
 
@@ -69,7 +72,7 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     format: Format
     key_format: Format
     windows: Windows | None = None
-    make: Callable[[], Any] | None = None
+    make: Callable[[], AnyStore] | None = None
     """Creates the store, if it is not a plain `store.Store`."""
     source_topic: str | None = None
     """For a table, the topic that it is restored from. Other stores have a changelog."""
@@ -77,7 +80,7 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """For a stream join, how long records are kept."""
     is_internal: bool = False
     """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
-    make_on_disk: Callable[[StateStore], Any] | None = None
+    make_on_disk: Callable[[StateStore], AnyStore] | None = None
     """Replaces `make` if the application keeps its state on disk."""
 
     @property

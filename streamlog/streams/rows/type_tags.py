@@ -36,6 +36,7 @@ from streamlog.streams.rows.classes import (
     name_of,
     rebuild,
 )
+from streamlog.streams.rows.typedefs import Value
 
 SUPPORTED: Final = (
     "JSON values, bytes, tuples, sets, the containers of `collections`, Decimal, UUID, dates and times, NumPy "
@@ -62,7 +63,7 @@ def _base64(data: bytes) -> str:
     return b2a_base64(data, newline=False).decode()
 
 
-def _clock_fields(value: Any) -> list[Any]:
+def _clock_fields(value: Value) -> list[Any]:
     """Return the ISO string, fold and zone name of a `datetime` or `time`."""
     zoneinfo = sys.modules.get("zoneinfo")
     if zoneinfo is not None and isinstance(value.tzinfo, zoneinfo.ZoneInfo) and value.tzinfo.key:
@@ -122,7 +123,7 @@ class Tagger:
         is_class = isinstance(declared, type) and not hasattr(declared, "__origin__")
         self._classes: dict[str, Any] = {name_of(declared): declared} if is_class else {}  # type: ignore[arg-type]
 
-    def tagged(self, value: Any) -> Any:
+    def tagged(self, value: Value) -> Any:
         """Return the tagged form of a value. Raise TypeError if the value is not supported."""
         kind = type(value)
         if kind in _UNTAGGED:
@@ -150,7 +151,7 @@ class Tagger:
     def _tagged_items(self, mapping: Any) -> Iterable[Any]:
         return map(self.tagged, chain.from_iterable(mapping.items()))
 
-    def _tagged_instance(self, value: Any) -> list[Any]:
+    def _tagged_instance(self, value: Value) -> list[Any]:
         kind = type(value)
         name = name_of(kind)
         try:
@@ -169,7 +170,7 @@ class Tagger:
                 raise
             return ["model", name, text]
 
-    def untagged(self, node: Any) -> Any:
+    def untagged(self, node: Any) -> Value:
         """Return the value that a tagged form represents."""
         if type(node) is dict:
             return dict(zip(node, map(self.untagged, node.values()), strict=True))
@@ -196,7 +197,7 @@ class Tagger:
         return rebuild(cls, *values) if tag == "class" else cls.model_validate_json(*values)
 
 
-def _tagged_numpy(value: Any) -> list[Any]:
+def _tagged_numpy(value: Value) -> list[Any]:
     numpy = sys.modules["numpy"]
     array = numpy.asarray(value)
     if array.dtype.kind not in "biufcmMSU" or type(value) is numpy.matrix:
@@ -204,7 +205,7 @@ def _tagged_numpy(value: Any) -> list[Any]:
     return ["numpy", array.dtype.str, _base64(array.tobytes()), array is not value, *array.shape]
 
 
-def copied(value: Any) -> Any:
+def copied(value: Value) -> Value:
     """Return a deep copy. For built-in containers this is several times faster than `copy.deepcopy`."""
     kind = type(value)
     if kind in IMMUTABLE:
@@ -218,7 +219,7 @@ def copied(value: Any) -> Any:
     return value.copy() if kind is set else _copied_object(value)
 
 
-def _copied_object(value: Any) -> Any:
+def _copied_object(value: Value) -> Value:
     """Return a deep copy without `deepcopy` where possible, because that repeats a Struct's `__post_init__`."""
     kind: Any = type(value)
     if kind is deque:
@@ -236,7 +237,7 @@ def _copied_object(value: Any) -> Any:
     return deepcopy(value)
 
 
-def is_builtin(value: Any) -> bool:
+def is_builtin(value: Value) -> bool:
     """Return whether a value consists only of built-in containers and `IMMUTABLE` types."""
     kind = type(value)
     if kind is dict:

@@ -194,7 +194,7 @@ class Engine:
                 "transactional_id": f"{program.name}-0",
                 "transaction_timeout_ms": program.session_timeout_ms,
             }
-        self._producer: Any = processing_producer(cluster, **options)
+        self._producer = processing_producer(cluster, **options)
 
     @property
     def owns_readable(self) -> bool:

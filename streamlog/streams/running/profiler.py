@@ -24,6 +24,7 @@ from streamlog.streams.rows.topology import (
     Subtopology,
     handed_on,
 )
+from streamlog.streams.rows.typedefs import AnyStore
 from streamlog.streams.steps.partials import WindowPartials
 
 if TYPE_CHECKING:
@@ -252,7 +253,7 @@ def _store_sizes(tasks: list[Task]) -> dict[str, dict[int, StoreReport]]:
     }
 
 
-def _store_size(name: str, store: Any, sample_entries: int) -> StoreReport:
+def _store_size(name: str, store: AnyStore, sample_entries: int) -> StoreReport:
     entries = None
     for _ in range(READ_ATTEMPTS):
         try:
@@ -265,7 +266,7 @@ def _store_size(name: str, store: Any, sample_entries: int) -> StoreReport:
     return StoreReport(name, entries, None)
 
 
-def _mean_entry_bytes(store: Any, sample_entries: int) -> float:
+def _mean_entry_bytes(store: AnyStore, sample_entries: int) -> float:
     count = size = 0
     for change in store.records(sample_entries):
         count += len(change.keys)

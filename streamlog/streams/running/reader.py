@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import engine_of
@@ -21,6 +21,7 @@ from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.streams.program import Program
     from streamlog.streams.rows.event_time import EventTimes, TimeRule
     from streamlog.streams.rows.time_analysis import Timing
@@ -80,7 +81,7 @@ class InputReader:
         self._revoked: set[TopicPartition] = set()
         """Revoked partitions are read again from the committed offset, even if they are assigned back."""
         self._is_assigning = False
-        self._uncommitted: Any = None
+        self._uncommitted: Consumer | None = None
         self._group = cluster.consumer_group(program.name, list(timing.readers))
         self.consumer = self._group.consumer(
             enable_auto_commit=False,

@@ -12,7 +12,7 @@ Not implemented: timers (`app.every`) that change the store of a `process` step 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from copy import copy
 from typing import TYPE_CHECKING, Any
 
@@ -151,7 +151,7 @@ class ReplayEngine(Engine):
         super()._send(producer)
 
 
-def reached(nodes: Iterable[Node], following: Any) -> set[Node]:
+def reached(nodes: Iterable[Node], following: Callable[[Node], Iterable[Node]]) -> set[Node]:
     """Return some nodes, and all nodes that `following` leads to from them."""
     found: set[Node] = set()
     left = list(nodes)

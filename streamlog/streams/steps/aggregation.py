@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.topology import (
     EACH,
@@ -15,6 +16,7 @@ from streamlog.streams.rows.topology import (
     StoreSpec,
     looks_at,
 )
+from streamlog.streams.rows.typedefs import AnyTable, StreamOrTable
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.global_aggregate import AggregationSpec, GlobalAggregate, needs_each
 from streamlog.streams.steps.key_window_operators import aggregate_by_key
@@ -27,13 +29,11 @@ if TYPE_CHECKING:
     from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.steps.aggregates import Aggregates
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
 
 def add_aggregation(
-    of: Stream[Any, Any] | Table[Any, Any],
+    of: StreamOrTable,
     name: str,
     aggregates: Aggregates,
     key: ColumnFunction | None,
@@ -45,7 +45,7 @@ def add_aggregation(
     counter: int | None = None,
     is_net: bool = False,
     is_local: bool = False,
-) -> Table[Any, Any]:
+) -> AnyTable:
     """Aggregate a stream or table. The arguments are described in `AggregationSpec`.
 
     Args:
@@ -116,7 +116,9 @@ def _move(first: Node, store: StoreSpec, aggregates: Aggregates) -> RepartitionN
     )
 
 
-def _first_node(parent: Node, spec: AggregationSpec, is_table: bool, is_net: bool, open: Any) -> Node:
+def _first_node(
+    parent: Node, spec: AggregationSpec, is_table: bool, is_net: bool, open: Callable[[Task], Operate]
+) -> Node:
     """Return the node of the first half, which runs before any repartitioning."""
     detail = ", ".join(str(part) for part in (spec.key, spec.windows) if part is not None)
     if is_table:

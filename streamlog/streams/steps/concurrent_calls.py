@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.errors import ConfigError
 from streamlog.runtime.clock import SystemClock
 from streamlog.streams.rows.async_calls import is_async, pending_calls, resolved
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import kept
 
 if TYPE_CHECKING:
@@ -41,12 +42,12 @@ def check_concurrency(concurrency: object, step: str) -> None:
 class ConcurrentCalls:
     """A function that is called for up to `limit` records at the same time."""
 
-    def __init__(self, function: Callable[[Any], Any], limit: int, returns_iterable: bool) -> None:
+    def __init__(self, function: Callable[[Value], Value], limit: int, returns_iterable: bool) -> None:
         self._function, self._limit, self._returns_iterable = function, limit, returns_iterable
         self._is_async = is_async(function)
         self._now_us = SystemClock().monotonic_us
 
-    def computed(self, task: Task, rows: RowBatch, step: object) -> tuple[list[Any], RowBatch]:
+    def computed(self, task: Task, rows: RowBatch, step: object) -> tuple[list[Value], RowBatch]:
         """Return the results and their rows, omitting the rows that failed and were skipped."""
         values = rows.shown
         ready, successors = _chains(rows.keys)
@@ -83,7 +84,7 @@ class ConcurrentCalls:
         (results,), rows = kept([results], rows, failed)
         return results, rows
 
-    def _call(self, value: Any) -> Any:
+    def _call(self, value: Value) -> Value:
         result = resolved(self._function(value))
         # A generator does its work while it is iterated, so that must also happen in the pool's thread.
         return list(result) if self._returns_iterable else result

@@ -13,14 +13,17 @@ from typing import TYPE_CHECKING, Any
 from streamlog.streams.rows.async_calls import needs_await, resolved
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
-Fill = Callable[[list[Any], Iterator[Any]], None]
+Fill = Callable[[list[Value], Iterator[Value]], None]
 
 
-def computed(task: Task, column: ColumnFunction, rows: RowBatch, step: object) -> tuple[list[Any], RowBatch]:
+def computed(
+    task: Task, column: ColumnFunction, rows: RowBatch, step: object
+) -> tuple[list[Value], RowBatch]:
     """Return a column's results and their rows, omitting the rows that failed and were skipped."""
     results, rows = all_computed(task, [column], rows, step)
     return results[0], rows
@@ -28,7 +31,7 @@ def computed(task: Task, column: ColumnFunction, rows: RowBatch, step: object) -
 
 def all_computed(
     task: Task, columns: Sequence[ColumnFunction], rows: RowBatch, step: object
-) -> tuple[list[list[Any]], RowBatch]:
+) -> tuple[list[list[Value]], RowBatch]:
     """Compute several columns like `computed`. A row that fails in one is omitted from all."""
     failed: set[int] = set()
     results = []
@@ -46,12 +49,12 @@ def all_computed(
 def filled(
     task: Task,
     fill: Fill,
-    given: Iterable[Any],
+    given: Iterable[Value],
     rows: RowBatch,
     step: object,
     failed: set[int],
     may_defer: bool = False,
-) -> list[Any]:
+) -> list[Value]:
     """Return a result for each element of `given`, which has one element per row.
 
     A row that fails and is skipped gets None, and its index is added to `failed`. Awaitable results are
@@ -69,7 +72,7 @@ def filled(
                 unused.close()  # avoids a "never awaited" warning for each record after a fatal error
 
 
-def _fill_resolved(results: list[Any], pending: Iterator[Any]) -> None:
+def _fill_resolved(results: list[Value], pending: Iterator[Value]) -> None:
     results.extend(map(resolved, pending))
 
 
@@ -91,7 +94,7 @@ def _fill_all(
             results.append(None)
 
 
-def kept(results: list[list[Any]], rows: RowBatch, failed: set[int]) -> tuple[list[list[Any]], RowBatch]:
+def kept(results: list[list[Value]], rows: RowBatch, failed: set[int]) -> tuple[list[list[Value]], RowBatch]:
     """Remove the failed rows from the results and the rows."""
     if not failed:
         return results, rows

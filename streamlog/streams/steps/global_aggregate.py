@@ -19,6 +19,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Tagged, written
 from streamlog.streams.rows.topology import EACH, OLDS, Node, RepartitionNode, StoreSpec
+from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.rows.windows import TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregates.members import Members
@@ -90,7 +91,7 @@ class GlobalAggregate:
                     by_window.setdefault(start_ms, []).append(single)
         return self._take_parts([part_of(aggregates, *window) for window in by_window.items()])
 
-    def _updated(self, part: WindowPartials, before: list[Any]) -> list[Any]:
+    def _updated(self, part: WindowPartials, before: list[AggregateState]) -> list[AggregateState]:
         """Return the next state of each key of a Part."""
         aggregates, counter = self._spec.aggregates, self._spec.counter
         members = Members(self._store, part.start_ms, part.keys) if aggregates.has_members else None
@@ -132,7 +133,7 @@ class GlobalAggregate:
             changes=changes if is_output else None,
         )
 
-    def _after(self, state: Any, single: RowPartial, start_ms: int | None) -> Any:
+    def _after(self, state: AggregateState, single: RowPartial, start_ms: int | None) -> AggregateState:
         """Return a state after one row."""
         aggregates, added, removed = self._spec.aggregates, single.added, single.removed
         if added is None and removed is None:

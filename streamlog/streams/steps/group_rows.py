@@ -19,6 +19,7 @@ import msgspec
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.sort_order import SortOrder
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import Lifetime, UpdatingStep
 from streamlog.streams.tasks.deadlines import FOREVER
@@ -54,7 +55,7 @@ class GroupRow(msgspec.Struct, gc=False):
     """
 
     id: bytes
-    row: Any
+    row: Value
     deadline_ms: int = FOREVER
     matches: int = 0
     old: GroupRow | None = None
@@ -145,7 +146,7 @@ class GroupRowsStep(UpdatingStep):
         headers = map(_HEADER.unpack_from, stored)
         return [GroupRow(id, row, *header) for id, row, header in zip(ids, rows, headers, strict=True)]
 
-    def stored_rows(self, group: bytes, ids: Sequence[bytes]) -> list[Any]:
+    def stored_rows(self, group: bytes, ids: Sequence[bytes]) -> list[Value]:
         """Return some stored rows of the first input."""
         if not ids:
             return []
@@ -266,7 +267,7 @@ class SortedStep(GroupRowsStep):
 
     def rows_of(
         self, change: SortedChanges, olds: list[bytes], afters: list[bytes]
-    ) -> tuple[list[Any], list[Any]]:
+    ) -> tuple[list[Value], list[Value]]:
         """Return the rows with some IDs as they are before a change, and those with others as they are after it."""
         changed = change.changed
         ids = [id for id in dict.fromkeys(olds + afters) if id not in changed]

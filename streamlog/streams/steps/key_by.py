@@ -18,6 +18,7 @@ from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, json_column, written_keys
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate, RepartitionNode
+from streamlog.streams.rows.typedefs import StreamOrTable, Value
 from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.tasks.store import WINDOW_MARK
 from streamlog.streams.tasks.task import OutputRecords
@@ -57,7 +58,7 @@ class GroupingRule(NamedTuple):
 
 
 def regrouped(
-    of: Any, grouping: GroupingRule, format: Format, name: str | None, *, with_keys: bool = False
+    of: StreamOrTable, grouping: GroupingRule, format: Format, name: str | None, *, with_keys: bool = False
 ) -> KeyedInput:
     """Add the steps that group the rows of a stream or table.
 
@@ -174,7 +175,7 @@ def _groups(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> B
     ]
 
 
-def encoded_keys(keys: list[Any]) -> Bytes:
+def encoded_keys(keys: list[Value]) -> Bytes:
     """Encode keys like `written_keys`, with fast paths for integers and bytes."""
     kinds = types_in(keys)
     if kinds <= {bytes, type(None)}:

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.topology import OLDS, Node
+from streamlog.streams.rows.typedefs import AggregateState, Value
 from streamlog.streams.steps.global_aggregate import AggregationSpec, report_late
 from streamlog.streams.steps.partials import RowPartial
 from streamlog.streams.steps.sessions import KeyWindows, Span, session, span_key
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.key_window_store import Entry, KeyWindowStore
     from streamlog.streams.tasks.task import Task
 
-Update = tuple[bytes, Span, Any, Any, int, int]
+Update = tuple[bytes, Span, AggregateState, AggregateState, int, int]
 """A window's key and span, its new and old state, the update's timestamp, and its position in the batch."""
 
 
@@ -295,7 +296,7 @@ class ClosingByKey:
         self._last_end_ms = -1
         self._restore_count = 0
 
-    def __call__(self, rows: RowBatch | None) -> tuple[list[Any], list[Any], list[int]]:
+    def __call__(self, rows: RowBatch | None) -> tuple[list[Any], list[Value], list[int]]:
         """Apply the batch's updates, and return the keys, results and ends of the windows that have closed."""
         self._load_restored()
         for key, result in () if rows is None else zip(rows.keys, rows.shown, strict=True):
@@ -315,7 +316,7 @@ class ClosingByKey:
         self._load_restored()
         return self._windows.closes_ms(self._last_end_ms) if self._open else -1
 
-    def _update(self, key: bytes, result: Any) -> None:
+    def _update(self, key: bytes, result: Value) -> None:
         if result is None:  # the session has become part of another, which ends no earlier
             self._open.pop(key, None)
             return

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streamlog.streams.rows.batch import RowBatch, has_none, running_max
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.deadlines import FOREVER, Deadlines
 from streamlog.streams.tasks.store import Store
 
@@ -29,14 +30,16 @@ class Lifetime(NamedTuple):
         keep_ms: How long other state is kept after the timestamp of its last row.
     """
 
-    until: Callable[[list[Any], list[Any]], list[Any]] | None = None
+    until: Callable[[list[Any], list[Value]], list[Any]] | None = None
     keep_ms: int | None = None
 
     @property
     def is_limited(self) -> bool:
         return self.until is not None or self.keep_ms is not None
 
-    def deadlines(self, groups: list[Any], values: list[Any], timestamps: Sequence[int]) -> list[int]:
+    def deadlines(
+        self, groups: list[bytes | None], values: list[Value], timestamps: Sequence[int]
+    ) -> list[int]:
         """Return the last stream time at which each row is kept."""
         keep_ms, known = self.keep_ms, None if self.until is None else self.until(groups, values)
         if known is not None and not has_none(known):
@@ -50,11 +53,11 @@ class Lifetime(NamedTuple):
 class Updates(NamedTuple):
     """Changes of a table, as columns."""
 
-    keys: list[Any]
-    olds: list[Any]
-    afters: list[Any]
+    keys: list[bytes | None]
+    olds: list[Value]
+    afters: list[Value]
 
-    def add(self, key: bytes, old: Any, new: Any) -> None:
+    def add(self, key: bytes, old: Value, new: Value) -> None:
         self.keys.append(key)
         self.olds.append(old)
         self.afters.append(new)
@@ -80,7 +83,7 @@ class KeyedStep:
             self._indexed_offset, self.deadlines = restored_offset, Deadlines()
             self.index(self.store.entries.scan())
 
-    def put(self, keys: list[Any], values: list[Any], timestamp: int | None = None) -> None:
+    def put(self, keys: list[Any], values: list[Value], timestamp: int | None = None) -> None:
         """Change entries. The timestamp of the changelog records defaults to stream time."""
         if keys:
             timestamp = max(0, self.store.next_now_ms) if timestamp is None else timestamp

@@ -21,6 +21,7 @@ from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.group_reduce import LISTS, MAX, fold_groups, number_keys
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.rows.typedefs import Key
 from streamlog.streams.rows.windows import FinalWindows, Share, TimeWindows, share_out
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.steps.evaluation import all_computed
@@ -50,7 +51,7 @@ class WindowRows:
         self._columns: Columns = [[] for _ in aggregates.columns]
         self._newest_ms = -1
 
-    def add(self, keys: list[Any], columns: Columns, newest_ms: int) -> None:
+    def add(self, keys: list[Key], columns: Columns, newest_ms: int) -> None:
         self._newest_ms = max(self._newest_ms, newest_ms)
         if self._counts is not None:
             self._counts.update(keys)

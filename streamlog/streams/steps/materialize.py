@@ -7,11 +7,10 @@ from typing import TYPE_CHECKING, Any
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.rows.typedefs import AnyStream, AnyTable
 from streamlog.streams.steps.repartition import settled
 
 if TYPE_CHECKING:
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
 
@@ -61,14 +60,14 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
     return node
 
 
-def materialized(table: Table[Any, Any]) -> Table[Any, Any]:
+def materialized(table: AnyTable) -> AnyTable:
     """Return the table, backed by a store if it does not have one yet."""
     if table.node.store is not None and not table.node.store.is_internal:
         return table
     return kept_as(table, _default_name(table.node))
 
 
-def kept_as(table: Table[Any, Any], store: str) -> Table[Any, Any]:
+def kept_as(table: AnyTable, store: str) -> AnyTable:
     """Return the table, backed by a new store with this name."""
     program = table.program
     format = table.value_format or program.format(UNNAMED, "value")
@@ -82,7 +81,7 @@ def _default_name(node: Node) -> str:
     return plain_name(f"table-of-{node.meaning}")
 
 
-def table_of(stream: Stream[Any, Any], store: str | None, value: object) -> Table[Any, Any]:
+def table_of(stream: AnyStream, store: str | None, value: object) -> AnyTable:
     """Add `stream.to_table()` to the topology."""
     stream = settled(stream)
     program = stream.program

@@ -18,6 +18,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.sort_order import SortOrder
 from streamlog.streams.rows.topology import Node, Operate
+from streamlog.streams.rows.typedefs import AggregateState, Value
 from streamlog.streams.steps.group_rows import GroupInput, SortedChanges, SortedStep
 from streamlog.streams.steps.key_by import KeyedInput, composite_key
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, Updates, add_step
@@ -39,10 +40,10 @@ class GroupSlice(msgspec.Struct):
         summary: The summary of the rows that precede `rows`, or None if there are none.
     """
 
-    rows: list[Any]
+    rows: list[Value]
     first: int
     last: int
-    summary: Any = None
+    summary: AggregateState = None
 
 
 class OverFunctions(Protocol):
@@ -52,10 +53,10 @@ class OverFunctions(Protocol):
     reach: tuple[int | None, int | None]
     """The numbers of earlier and of later rows that a result depends on. None means any number."""
 
-    def results(self, parts: list[GroupSlice]) -> list[Any]:
+    def results(self, parts: list[GroupSlice]) -> list[Value]:
         """Return the result row for each wanted row of each part."""
 
-    def advance(self, parts: list[GroupSlice]) -> list[Any]:
+    def advance(self, parts: list[GroupSlice]) -> list[Value]:
         """Return the same, and move the rows that no later row needs from each part to its summary."""
 
 

@@ -25,6 +25,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Bytes
 from streamlog.streams.rows.group_reduce import number_keys
 from streamlog.streams.rows.topology import Operate
+from streamlog.streams.rows.typedefs import Partial
 from streamlog.streams.steps.aggregates import partial_codec
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.tasks.task import OutputRecords
@@ -47,7 +48,7 @@ class WindowPartials(NamedTuple):
     """The highest timestamp of their rows."""
     removed: Columns | None = None
     """For a table, the partials of the previous rows."""
-    by_key: Mapping[bytes, Any] | None = None
+    by_key: Mapping[bytes, Partial] | None = None
     """The partials of a single aggregate as a mapping, if one exists already."""
 
 
@@ -59,8 +60,8 @@ class RowPartial(msgspec.Struct, gc=False):
     order: int
     starts: Sequence[int | None]
     """The starts of its windows, or `NO_WINDOW`."""
-    added: Any = None
-    removed: Any = None
+    added: Partial = None
+    removed: Partial = None
     read: Read | None = None
     """The record itself, if late records are written to a topic."""
 

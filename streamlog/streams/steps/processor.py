@@ -27,22 +27,24 @@ from streamlog.streams.rows.expressions import ColumnFunction, col
 from streamlog.streams.rows.formats import Format, written_key
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, VALUES, Node, Operate, StoreSpec
+from streamlog.streams.rows.typedefs import AnyStream, Value
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.state import State, apply_calls
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
-    from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.intake import RecordLocations
     from streamlog.streams.tasks.task import Task
 
-Output = tuple["bytes | None", Any, int, int, Headers]
+Output = tuple["bytes | None", Value, int, int, Headers]
 """A row's key, value, timestamp, position in the batch, and headers."""
 TICKS_MAX: Final = 1_000
 """After a gap, such as a suspended computer or a timestamp from 1970, a timer fires for this many intervals."""
 
 
-def _outputs(result: Any, key: bytes | None, timestamp: int, position: int, headers: Headers) -> list[Output]:
+def _outputs(
+    result: Value, key: bytes | None, timestamp: int, position: int, headers: Headers
+) -> list[Output]:
     """Convert a function's result to rows. The other arguments describe its input, and are the defaults."""
     if result is None:
         return []
@@ -122,9 +124,7 @@ class _Processor:
         return _rows(apply_calls(state, zip(times, count(), rows.shown), call, fail))
 
 
-def process(
-    stream: Stream[Any, Any], function: Callable[..., Any], store: str | None, value: object
-) -> Stream[Any, Any]:
+def process(stream: AnyStream, function: Callable[..., Value], store: str | None, value: object) -> AnyStream:
     """Add `stream.process(function, store="seen")` to the topology."""
     if not callable(function):
         raise ConfigError(
@@ -160,7 +160,7 @@ class Timer:
     """Calls a function at the end of each interval, in one task. The ticks of a failed batch are repeated."""
 
     def __init__(
-        self, task: Task, spec: StoreSpec | None, function: Callable[..., Any], every_ms: int, is_wall: bool
+        self, task: Task, spec: StoreSpec | None, function: Callable[..., Value], every_ms: int, is_wall: bool
     ) -> None:
         self._task, self._function = task, function
         self._every_ms, self._is_wall = every_ms, is_wall
@@ -212,8 +212,8 @@ class Timer:
 
 
 def every(
-    program: Program, interval: object, store: str | None, time: str, function: Callable[..., Any]
-) -> Stream[Any, Any]:
+    program: Program, interval: object, store: str | None, time: str, function: Callable[..., Value]
+) -> AnyStream:
     """Add `@app.every("10s", store="last-seen")` to the topology."""
     every_ms = duration_ms(interval, "every", least_ms=1)
     if time not in ("wall", "stream"):
@@ -315,12 +315,12 @@ class Batch(Mapping[str, list[Any]]):
 
 
 def batches(
-    stream: Stream[Any, Any],
-    function: Callable[[Batch], Any],
+    stream: AnyStream,
+    function: Callable[[Batch], Value],
     value: object,
     *,
     is_by_row: bool = False,
-) -> Stream[Any, Any]:
+) -> AnyStream:
     """Add `stream.batches(function)` to the topology.
 
     Args:
@@ -366,7 +366,7 @@ def batches(
     return program.stream(node, stream.key_format, format, stream.is_moved)
 
 
-def _as_list(column: Any) -> list[Any]:
+def _as_list(column: Value) -> list[Value]:
     """Convert an iterable, or a NumPy, pandas, Polars or PyArrow column, to a list of Python values."""
     for name in ("tolist", "to_list", "to_pylist"):
         if hasattr(column, name):

@@ -2,22 +2,20 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import written_format
-from streamlog.streams.rows.topology import THEN, VALUES, Operate, RepartitionNode
+from streamlog.streams.rows.topology import THEN, VALUES, Node, Operate, RepartitionNode
+from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.source import decoded, format_for
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
-    from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
 
 
-def moved(
-    stream: Stream[Any, Any], partitions: int | None = None, name: str | None = None
-) -> Stream[Any, Any]:
+def moved(stream: AnyStream, partitions: int | None = None, name: str | None = None) -> AnyStream:
     """Repartition a stream.
 
     Values are sent in their named format. Without one, they keep their types if a later step reads them, and
@@ -60,12 +58,12 @@ def moved(
     return program.stream(node, stream.key_format, stream.value_format)
 
 
-def settled(stream: Stream[Any, Any]) -> Stream[Any, Any]:
+def settled(stream: AnyStream) -> AnyStream:
     """Return the stream with equal keys in one partition, repartitioning it if its keys were changed."""
     return moved(stream) if stream.is_moved else stream
 
 
-def _default_name(stream: Stream[Any, Any]) -> str:
+def _default_name(stream: AnyStream) -> str:
     """Derive a name from the stream's own steps, so that other changes to the program keep it."""
     words = stream.node.meaning.split(THEN)
     text = "-".join(word.partition("(")[0] for word in words[1:]) or "records"
@@ -73,5 +71,5 @@ def _default_name(stream: Stream[Any, Any]) -> str:
     return f"{topics}-{text}"
 
 
-def _sources(node: Any) -> list[Any]:
+def _sources(node: Node) -> list[Node]:
     return [node] if node.topic else [source for parent in node.parents for source in _sources(parent)]

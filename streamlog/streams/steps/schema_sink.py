@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, cast
 
 import msgspec
 
 from streamlog.errors import SerializationError
 from streamlog.schemas import frames
 from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import Bytes, Format, written_format
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.rows.topology import VALUES, Node, Operate
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 def schema_sink(
     parent: Node,
-    topic: Any,
+    topic: str | Selector,
     format: Format | None,
     converts: bool,
     read_key: Format,
@@ -37,6 +37,7 @@ def schema_sink(
         written_key: The format to convert them to, or None to write them as they are.
     """
     chosen = None if isinstance(topic, str) else ColumnFunction(topic, "to")
+    fixed_topic = cast(str, topic)  # used only if `chosen` is None
 
     def each(
         task: Task, convert: Callable[[Any], Any], given: list[Any], rows: RowBatch, *others: Bytes
@@ -79,7 +80,7 @@ def schema_sink(
                 if name is not None:
                     write(task, str(name), rows.where([topic == name for topic in topics]))
 
-        return (lambda rows: write(task, topic, rows)) if chosen is None else write_each
+        return (lambda rows: write(task, fixed_topic, rows)) if chosen is None else write_each
 
     node = Node(
         "to",

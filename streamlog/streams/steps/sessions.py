@@ -23,14 +23,16 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
 from streamlog.config.durations import duration_ms, format_duration
+from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.rows.windows import Windows, grace_of
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
 if TYPE_CHECKING:
     from streamlog.streams.steps.aggregates import Aggregates
+    from streamlog.streams.tasks.key_window_store import Entry
 
 Span = tuple[int, int]
-Merge = Callable[[Any, Any], Any]
+Merge = Callable[[AggregateState, AggregateState], AggregateState]
 
 
 class KeyWindows(Windows):
@@ -47,25 +49,25 @@ class KeyWindows(Windows):
         return f"{type(self).__name__}({format_duration(self.size_ms)}{grace})"
 
     def add(
-        self, kept: list[Any], timestamp: int, partial: Any, aggregates: Aggregates, now_ms: int
-    ) -> list[Any] | None:
+        self, kept: list[Entry], timestamp: int, partial: Partial, aggregates: Aggregates, now_ms: int
+    ) -> list[Entry] | None:
         """Return the entries with a record added, or None if the record is late at stream time `now_ms`."""
         raise NotImplementedError
 
     def starting(
-        self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
-    ) -> dict[Span, tuple[Any, int]]:
+        self, kept: list[Entry], aggregates: Aggregates, first_ms: int, last_ms: int
+    ) -> dict[Span, tuple[AggregateState, int]]:
         """Return the state and highest timestamp of each window that starts from `first_ms` to `last_ms`."""
         raise NotImplementedError
 
-    def found(self, kept: list[Any], aggregates: Aggregates) -> dict[Span, Any]:
+    def found(self, kept: list[Entry], aggregates: Aggregates) -> dict[Span, AggregateState]:
         """Return the state of each window, by its start and end."""
         first_ms = getattr(kept, "complete_ms", 0) if self.overlap else 0
         return {
             span: state for span, (state, _) in self.starting(kept, aggregates, first_ms, UNLIMITED).items()
         }
 
-    def last_ms(self, one: Any) -> int:
+    def last_ms(self, one: Entry) -> int:
         """Return the highest timestamp of the records in an entry."""
         return int(one[-2])
 
@@ -101,8 +103,8 @@ class session(KeyWindows):
         return end_ms + self.size_ms + self.grace_ms + 1
 
     def add(
-        self, kept: list[Any], timestamp: int, partial: Any, aggregates: Aggregates, now_ms: int
-    ) -> list[Any] | None:
+        self, kept: list[Entry], timestamp: int, partial: Partial, aggregates: Aggregates, now_ms: int
+    ) -> list[Entry] | None:
         near: list[Any] = []
         others: list[Any] = []
         for entry in kept:
@@ -115,7 +117,7 @@ class session(KeyWindows):
         )
 
     @staticmethod
-    def joined(kept: list[Any], start: int, end: int, partial: Any, aggregates: Aggregates) -> list[Any]:
+    def joined(kept: list[Entry], start: int, end: int, partial: Partial, aggregates: Aggregates) -> Entry:
         """Return the entry that results from merging sessions and adding records from `start` to `end`."""
         state = None
         for entry in kept:
@@ -123,8 +125,8 @@ class session(KeyWindows):
         return [start, end, _with(aggregates, state, partial)]
 
     def starting(
-        self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
-    ) -> dict[Span, tuple[Any, int]]:
+        self, kept: list[Entry], aggregates: Aggregates, first_ms: int, last_ms: int
+    ) -> dict[Span, tuple[AggregateState, int]]:
         return {(start, end): (state, end) for start, end, state in kept if first_ms <= start <= last_ms}
 
 
@@ -161,8 +163,8 @@ class sliding(KeyWindows):
         return end_ms + self.grace_ms + 1
 
     def add(
-        self, kept: list[Any], timestamp: int, partial: Any, aggregates: Aggregates, now_ms: int
-    ) -> list[Any] | None:
+        self, kept: list[Entry], timestamp: int, partial: Partial, aggregates: Aggregates, now_ms: int
+    ) -> list[Entry] | None:
         if self.closes_ms(timestamp + self.size_ms) <= now_ms:
             return None
         index = bisect_left(kept, timestamp, key=itemgetter(0))
@@ -171,8 +173,8 @@ class sliding(KeyWindows):
         return [*kept[:index], [timestamp, state], *kept[index + exists :]]
 
     def starting(
-        self, kept: list[Any], aggregates: Aggregates, first_ms: int, last_ms: int
-    ) -> dict[Span, tuple[Any, int]]:
+        self, kept: list[Entry], aggregates: Aggregates, first_ms: int, last_ms: int
+    ) -> dict[Span, tuple[AggregateState, int]]:
         size_ms, times = self.size_ms, [entry[0] for entry in kept]
         spans, ranges = [], []
         for start in sorted({max(0, time - size_ms) for time in times} | {time + 1 for time in times}):
@@ -192,7 +194,9 @@ class sliding(KeyWindows):
         }
 
 
-def _merge_ranges(states: list[Any], ranges: Sequence[tuple[int, int]], merge: Merge) -> Iterator[Any]:
+def _merge_ranges(
+    states: list[AggregateState], ranges: Sequence[tuple[int, int]], merge: Merge
+) -> Iterator[AggregateState]:
     """Yield the merged state of each range of `states`, with an amortized constant number of merges for each.
 
     Both bounds of the ranges must be non-decreasing, and `merge` must be associative. This is the two-stack
@@ -209,12 +213,12 @@ def _merge_ranges(states: list[Any], ranges: Sequence[tuple[int, int]], merge: M
         yield merge(suffixes[pivot - 1 - low], prefix)
 
 
-def _merged(aggregates: Aggregates, state: Any, later: Any) -> Any:
+def _merged(aggregates: Aggregates, state: AggregateState, later: AggregateState) -> AggregateState:
     """Merge two states. A state is None if all of its records had None in the aggregated field."""
     return later if state is None else state if later is None else aggregates.merge(state, later)
 
 
-def _with(aggregates: Aggregates, state: Any, partial: Any) -> Any:
+def _with(aggregates: Aggregates, state: AggregateState, partial: Partial) -> AggregateState:
     return state if partial is None else aggregates.join_one(state, partial)
 
 

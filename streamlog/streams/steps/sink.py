@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, cast
 
 from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import Bytes, Format, written_format
 from streamlog.streams.rows.topology import VALUES, Node, Operate
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.tasks.task import OutputRecords, written
 
@@ -15,9 +17,10 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 
-def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Node:
+def sink(parent: Node, topic: str | Selector, format: Format | None, converts: bool) -> Node:
     """Create a sink node. If `converts` is true, the values are always serialized again."""
     chosen = None if isinstance(topic, str) else ColumnFunction(topic, "to")
+    fixed_topic = cast(str, topic)  # used only if `chosen` is None
     encode = (format or written_format()).encode
 
     def stored(task: Task, rows: RowBatch) -> tuple[Bytes, RowBatch]:
@@ -33,10 +36,12 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
     def open(task: Task) -> Operate:
         def write(rows: RowBatch) -> None:
             if rows.changes is not None and not converts:
-                task.sends += written(rows.changes, topic)
+                task.sends += written(rows.changes, fixed_topic)
                 return
             values, rows = stored(task, rows)
-            task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps, headers=rows.headers))
+            task.sends.append(
+                OutputRecords(fixed_topic, rows.keys, values, rows.timestamps, headers=rows.headers)
+            )
 
         def write_each(rows: RowBatch) -> None:
             assert chosen is not None
@@ -64,8 +69,8 @@ def sink(parent: Node, topic: Any, format: Format | None, converts: bool) -> Nod
 
 
 def computed_one_by_one(
-    task: Task, encode: Any, rows: RowBatch, step: object
-) -> tuple[list[list[Any]], RowBatch]:
+    task: Task, encode: Callable[[list[Value]], Bytes], rows: RowBatch, step: object
+) -> tuple[list[list[Value]], RowBatch]:
     """Encode the values individually, to find the ones that cannot be serialized."""
     from streamlog.streams.steps.evaluation import filled, kept
 

@@ -22,12 +22,13 @@ from streamlog.config.durations import duration_ms
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.formats import written_key
 from streamlog.streams.rows.type_tags import IMMUTABLE, copied, is_builtin
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.store import Store
 
 T = TypeVar("T")
-Call = tuple[int, int, Any]
+Call = tuple[int, int, Value]
 """The stream time of a call, its index in the batch, and its input."""
 
 SWEEP_CHANGES_MIN: Final = 10_000
@@ -272,7 +273,7 @@ class State(SuggestsNames):
 def apply_calls(
     state: State | None,
     calls: Iterable[Call],
-    call: Callable[[int, Any], list[T]],
+    call: Callable[[int, Value], list[T]],
     fail: Callable[[int, Exception], None],
 ) -> list[T]:
     """Make the calls of a batch, store their changes, and return their concatenated results.

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.key_window_operators import ClosingByKey
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import Store, windowed_keys
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.tasks.task import Task
 
-Closed = tuple[list[Any], list[Any], list[int]]
+Closed = tuple[list[Any], list[Value], list[int]]
 """The keys, values and timestamps of closed windows."""
 
 

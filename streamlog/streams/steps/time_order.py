@@ -19,13 +19,14 @@ import msgspec
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import KeyedStep, Lifetime, add_step
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
-Waiting = tuple[int, bytes, Any]
+Waiting = tuple[int, bytes, Value]
 """A row's timestamp, group and value."""
 BLOCK_ROWS: Final = 200
 _RELEASED: Final = b"released"

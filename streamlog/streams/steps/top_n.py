@@ -18,6 +18,7 @@ from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.group_reduce import LISTS, MAX, fold_groups, number_keys
 from streamlog.streams.rows.sort_order import SortOrder
 from streamlog.streams.rows.topology import Node, Operate
+from streamlog.streams.rows.typedefs import AggregateState, Value
 from streamlog.streams.steps.group_rows import GroupInput, SortedStep
 from streamlog.streams.steps.key_by import KeyedInput
 from streamlog.streams.steps.keyed_state import Lifetime, Updates, UpdatingStep, add_step
@@ -40,7 +41,7 @@ class Ranking(NamedTuple):
     prefers_later: bool = False
     """Whether the later of two equal rows of a stream comes first."""
 
-    def numbers(self, keys: Iterable[Any]) -> list[int]:
+    def numbers(self, keys: Iterable[object]) -> list[int]:
         """Return the numbers of the rows to keep, given the sort keys of all rows in order."""
         numbers: list[int] = []
         number, previous = 0, None
@@ -118,7 +119,7 @@ class StreamTop(UpdatingStep):
                 ends[number] = deadline_ms
         return numbers, data, spans
 
-    def _chosen(self, numbers: list[int], count: int, values: list[Any], stored: int) -> list[list[int]]:
+    def _chosen(self, numbers: list[int], count: int, values: list[Value], stored: int) -> list[list[int]]:
         """Return the indexes of the rows to keep for each of `count` groups, given the group of each row.
 
         The first `stored` rows come from the store, and are already sorted within their groups.
@@ -219,6 +220,6 @@ def top(
     )
 
 
-def results_of(format: Format, states: list[Any]) -> list[Any]:
+def results_of(format: Format, states: list[AggregateState]) -> list[Value]:
     """Convert the states of a top-N over a stream to lists of rows."""
     return [None if state is None else format.decode(list(_unpack(state)[1])) for state in states]

@@ -5,21 +5,21 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
+from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.rows.windows import Windows, WindowValue
 from streamlog.streams.tasks.store import WINDOW_MARK
 
 if TYPE_CHECKING:
     from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
 
-def window_values(table: Table[Any, Any]) -> Stream[Any, WindowValue]:
+def window_values(table: AnyTable) -> Stream[Value, WindowValue]:
     """Add `table.to_stream(windows=True)` to the topology."""
     windows = table.windows
     if windows is None:
@@ -45,7 +45,7 @@ def window_values(table: Table[Any, Any]) -> Stream[Any, WindowValue]:
     return table.program.stream(table.program.add(node), table.key_format, None)
 
 
-def _split(windowed_key: bytes, value: Any, windows: Windows) -> tuple[bytes, WindowValue]:
+def _split(windowed_key: bytes, value: Value, windows: Windows) -> tuple[bytes, WindowValue]:
     """Split `key@start` or `key@start-end` into the plain key and a `WindowValue`."""
     key, _, span = windowed_key.rpartition(WINDOW_MARK)
     start, _, end = span.partition(b"-")

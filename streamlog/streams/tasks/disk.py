@@ -20,6 +20,7 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ClusterLockedError
+from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -39,7 +40,7 @@ class DiskFile:
     def __init__(self, disk: StateStore, format: Format) -> None:
         self.disk, self.format = disk, format
         self.numbers = count()
-        self.cache: dict[bytes, tuple[bytes | None, Any]] = {}
+        self.cache: dict[bytes, tuple[bytes | None, Value]] = {}
         """The number and value for each index key. Both are None for a key that is known to be absent."""
 
     def trim_cache(self) -> None:
@@ -61,7 +62,7 @@ class DiskEntries(Mapping[bytes, Any]):
     def __len__(self) -> int:
         return self._count
 
-    def __getitem__(self, key: bytes) -> Any:
+    def __getitem__(self, key: bytes) -> Value:
         value = self.get(key)
         if value is None:
             raise KeyError(key)
@@ -70,12 +71,12 @@ class DiskEntries(Mapping[bytes, Any]):
     def __iter__(self) -> Iterator[bytes]:
         return (key for key, _ in self._stored())
 
-    def get(self, key: bytes, default: Any = None) -> Any:
+    def get(self, key: bytes, default: Value = None) -> Value:
         index_key = self._index_key(key)
         value = (self._file.cache.get(index_key) or self._read(index_key))[1]
         return default if value is None else value
 
-    def load(self, key: bytes | None) -> Any:
+    def load(self, key: bytes | None) -> Value:
         """Return a key's value or None, and cache it. Only the thread that writes may call this."""
         if key is None:
             return None
@@ -86,7 +87,7 @@ class DiskEntries(Mapping[bytes, Any]):
             self._file.trim_cache()
         return found[1]
 
-    def write(self, values: Mapping[bytes, Any], encoded: Mapping[bytes, bytes | None]) -> None:
+    def write(self, values: Mapping[bytes, Value], encoded: Mapping[bytes, bytes | None]) -> None:
         """Apply changes in one write. A value of None deletes its key."""
         file, prefix = self._file, self._section + b"v"
         puts: list[tuple[bytes, bytes]] = []
@@ -113,10 +114,10 @@ class DiskEntries(Mapping[bytes, Any]):
         file.cache.update(cached)
         file.trim_cache()
 
-    def items(self) -> Iterator[tuple[bytes, Any]]:  # type: ignore[override]
+    def items(self) -> Iterator[tuple[bytes, Value]]:  # type: ignore[override]
         return (pair for keys, values in self.parts(1000) for pair in zip(keys, values, strict=True))
 
-    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Any]]]:
+    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Value]]]:
         """Yield keys and values, at most `count` at a time."""
         pairs = self._stored()
         while some := list(islice(pairs, count)):

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from copy import copy
 from heapq import heappop, heappush
 from itertools import compress, count, filterfalse, groupby, islice, repeat
@@ -33,6 +33,7 @@ import msgspec
 
 from streamlog.record import Headers
 from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.rows.typedefs import ComputeColumn, Value
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.store import ChangelogRecords
 from streamlog.streams.tasks.stream_time import StreamTime
@@ -60,7 +61,7 @@ class BufferedRecord(msgspec.Struct, gc=False, eq=False, array_like=True):
 
     timestamp: int
     number: int
-    value: Any
+    value: Value
 
 
 class UnmatchedRecord(NamedTuple):
@@ -140,12 +141,12 @@ class JoinBuffer(StreamTime):
         """Start a batch."""
         self._first_number = self._next_number
 
-    def numbered(self, timestamps: Sequence[int], values: Sequence[Any]) -> list[BufferedRecord]:
+    def numbered(self, timestamps: Sequence[int], values: Sequence[Value]) -> list[BufferedRecord]:
         """Create the next records of the batch. The caller inserts them into `sides`, and later calls `keep`."""
         first, self._next_number = self._next_number, self._next_number + len(values)
         return list(map(BufferedRecord, timestamps, range(first, self._next_number), values))
 
-    def values(self, records: Sequence[BufferedRecord], sides: Iterable[int]) -> list[Any]:
+    def values(self, records: Sequence[BufferedRecord], sides: Iterable[int]) -> list[Value]:
         """Return the values of some records, given the side of each. Call this before `keep`."""
         first, decoded = self._first_number, dict[BufferedRecord, Any]()
         older = [pair for pair in dict(zip(records, sides, strict=False)).items() if pair[0].number < first]
@@ -402,7 +403,7 @@ class JoinBuffer(StreamTime):
         return records[index] if is_found else None
 
 
-def _convert(records: Sequence[BufferedRecord], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
+def _convert(records: Sequence[BufferedRecord], convert: ComputeColumn) -> list[Any]:
     """Encode or decode the values of records in place, and return them."""
     values = convert(list(map(value_of, records)))
     deque(map(setattr, records, repeat("value"), values), maxlen=0)

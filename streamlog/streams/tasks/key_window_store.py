@@ -28,6 +28,7 @@ import msgspec
 from streamlog.client.serde import Serde
 from streamlog.runtime import new_reentrant_lock
 from streamlog.streams.rows.formats import Bytes, Format
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.expiry import ExpiryIndex
 from streamlog.streams.tasks.store import ChangelogRecords, Store
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
@@ -287,11 +288,11 @@ class _Boxed(Format):
         )
         self._format = format
 
-    def encode(self, column: list[Any]) -> Bytes:
+    def encode(self, column: list[Value]) -> Bytes:
         states = iter(self._format.encode([box[0] for box in column if box is not None]))
         return [None if box is None else b"[%b]" % (next(states) or b"") for box in column]
 
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[Value]:
         states = iter(self._format.decode([data[1:-1] or None for data in column if data is not None]))
         return [None if data is None else [next(states)] for data in column]
 

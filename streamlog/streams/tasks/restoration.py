@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from itertools import compress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors.schemas import is_fault_of_record
@@ -17,6 +17,7 @@ LOOK_MS: Final = 10
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
     from streamlog.streams.program import Program
     from streamlog.streams.tasks.store import Store
@@ -27,7 +28,7 @@ def restore(
     program: Program,
     cluster: Cluster,
     task: Task,
-    consumer: Any,
+    consumer: Consumer,
     checkpoints: Checkpoints,
     first_offsets: Mapping[TopicPartition, int],
 ) -> dict[str, LoggedStore]:

@@ -26,6 +26,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from streamlog._native import speedups
 from streamlog.client.serde import INT64
 from streamlog.streams.rows.formats import Bytes, Format, format_of
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
 from streamlog.streams.tasks.stream_time import StreamTime
 
@@ -73,7 +74,7 @@ class Entries:
 
     def __init__(self) -> None:
         self.committed: Any = {}
-        self.pending: dict[bytes, Any] = {}
+        self.pending: dict[bytes, Value] = {}
         self.newest_ms = -1
         """The highest timestamp of any change."""
         self.indexes: dict[int, Any] = {}
@@ -82,12 +83,12 @@ class Entries:
     def __len__(self) -> int:
         return len(self.committed)
 
-    def get(self, key: bytes) -> Any:
+    def get(self, key: bytes) -> Value:
         """Return a key's pending or committed value, or None."""
         pending = self.pending
         return pending[key] if key in pending else self.committed.get(key)
 
-    def values_of(self, keys: Collection[bytes]) -> list[Any]:
+    def values_of(self, keys: Collection[bytes]) -> list[Value]:
         pending, committed = self.pending, self.committed.get
         if not pending:
             return list(map(committed, keys)) if self.committed else [None] * len(keys)
@@ -96,9 +97,9 @@ class Entries:
     def put(
         self,
         keys: Sequence[bytes],
-        values: Sequence[Any],
+        values: Sequence[Value],
         newest_ms: int,
-        by_key: Mapping[bytes, Any] | None = None,
+        by_key: Mapping[bytes, Value] | None = None,
         encoded: Bytes | None = None,
     ) -> None:
         """Add pending changes. `by_key` and `encoded` are optional, and are as in `Store.put`."""
@@ -122,17 +123,17 @@ class Entries:
     def release(self) -> None:
         """Free the entries of a window that has expired."""
 
-    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Any]]]:
+    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Value]]]:
         """Yield the committed keys and values, at most `count` at a time."""
         keys, values = iter(self.committed), iter(self.committed.values())
         while some := list(islice(keys, count)):
             yield some, list(islice(values, count))
 
-    def items(self) -> list[tuple[bytes, Any]]:
+    def items(self) -> list[tuple[bytes, Value]]:
         """Return all keys and values, including pending changes."""
         return list(self.scan() if self.pending else self.committed.items())
 
-    def columns(self) -> tuple[list[bytes], list[Any]]:
+    def columns(self) -> tuple[list[bytes], list[Value]]:
         """Return the keys and the values of `items` as two lists."""
         current = dict(self.committed.items())
         current.update(self.pending)
@@ -142,7 +143,7 @@ class Entries:
         chosen = [value is not None for value in values]
         return list(compress(keys, chosen)), list(compress(values, chosen))
 
-    def scan(self) -> Iterator[tuple[bytes, Any]]:
+    def scan(self) -> Iterator[tuple[bytes, Value]]:
         """Iterate like `items`, without holding all values in memory. Finish before the next commit."""
         pending = dict(self.pending)
         for key, value in self.committed.items():
@@ -152,7 +153,7 @@ class Entries:
         yield from ((key, value) for key, value in pending.items() if value is not None)
 
 
-def _all_true(values: Iterable[Any]) -> bool:
+def _all_true(values: Iterable[Value]) -> bool:
     """Return True only if no value is None. This is faster than comparing each value."""
     try:
         return all(values)
@@ -170,18 +171,18 @@ class _EntriesOnDisk(Entries):
         self.committed, self._format = DiskEntries(file), file.format
         self._encoded: dict[bytes, bytes | None] = {}
 
-    def get(self, key: bytes) -> Any:
+    def get(self, key: bytes) -> Value:
         return self.pending[key] if key in self.pending else self.committed.load(key)
 
-    def values_of(self, keys: Collection[bytes]) -> list[Any]:
+    def values_of(self, keys: Collection[bytes]) -> list[Value]:
         return list(map(self.get, keys))
 
     def put(
         self,
         keys: Sequence[bytes],
-        values: Sequence[Any],
+        values: Sequence[Value],
         newest_ms: int,
-        by_key: Mapping[bytes, Any] | None = None,
+        by_key: Mapping[bytes, Value] | None = None,
         encoded: Bytes | None = None,
     ) -> None:
         if encoded is None:
@@ -197,7 +198,7 @@ class _EntriesOnDisk(Entries):
     def release(self) -> None:
         self.committed.clear()
 
-    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Any]]]:
+    def parts(self, count: int) -> Iterator[tuple[list[Any], list[Value]]]:
         yield from self.committed.parts(count)
 
 
@@ -313,10 +314,10 @@ class Store(StreamTime):
         self,
         start_ms: int | None,
         keys: list[Any],
-        values: list[Any],
+        values: list[Value],
         timestamps: int | list[int],
         encoded: Bytes | None = None,
-        by_key: Mapping[bytes, Any] | None = None,
+        by_key: Mapping[bytes, Value] | None = None,
     ) -> ChangelogRecords:
         """Change keys, and return their changelog records.
 
@@ -422,7 +423,7 @@ class Store(StreamTime):
         return list(compress(keys, rest)), list(compress(values, rest)), list(compress(timestamps, rest))
 
     def restore_decoded(
-        self, keys: Sequence[bytes | None], values: list[Any], encoded: Bytes, timestamps: Sequence[int]
+        self, keys: Sequence[bytes | None], values: list[Value], encoded: Bytes, timestamps: Sequence[int]
     ) -> None:
         """Apply records that are already decoded to a store without windows."""
         newest_ms = max(timestamps)

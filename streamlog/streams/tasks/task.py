@@ -27,6 +27,7 @@ from streamlog.streams.rows.topology import (
     Subtopology,
     handed_on,
 )
+from streamlog.streams.rows.typedefs import AnyStore
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.intake import BatchOrigin, TakenRecords
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
@@ -75,7 +76,7 @@ def written(
     ]
 
 
-def new_store(spec: StoreSpec, open_disk: Callable[[], StateStore] | None) -> Any:
+def new_store(spec: StoreSpec, open_disk: Callable[[], StateStore] | None) -> AnyStore:
     """Create an empty store for one partition."""
     if spec.make_on_disk is not None and open_disk is not None:
         return spec.make_on_disk(open_disk())
@@ -118,7 +119,7 @@ class Task:
         self.globals = shared or {}
         self._open_disk = open_disk
         self._timing = timing
-        self.stores: dict[str, Any] = {}
+        self.stores: dict[str, AnyStore] = {}
         self.folds: dict[str, LoggedStore] = {}
         self.sends: list[OutputRecords] = []
         self.origin = BatchOrigin(())

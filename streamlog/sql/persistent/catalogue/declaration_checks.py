@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from datetime import datetime
-from typing import Any
 
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import EventTime
@@ -16,6 +15,7 @@ from streamlog.sql.functions.types import ANY, STRING, SqlType, decimal_error
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
+from streamlog.sql.typedefs import OptionValues
 
 Statement = syntax.Create | syntax.CreateAs
 _TIME_TYPES = ("BIGINT", "INTEGER", "DOUBLE", "DECIMAL", "TIMESTAMP", "DATE", "STRING", ANY)
@@ -40,7 +40,7 @@ def check_options(text: str, statement: Statement, known: Declaration) -> None:
         raise error_at(text, statement.at, statement.width, message)
 
 
-def _of_names(statement: Statement, options: Mapping[str, Any], known: Declaration) -> Iterator[str]:
+def _of_names(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     given = ["value_format" if name == "format" else name for name, _ in statement.options]
     for names in (given, known.order):
         seen = set()
@@ -51,7 +51,7 @@ def _of_names(statement: Statement, options: Mapping[str, Any], known: Declarati
     yield from filter(None, map(decimal_error, known.types.values()))
 
 
-def _of_values(statement: Statement, options: Mapping[str, Any], known: Declaration) -> Iterator[str]:
+def _of_values(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     format = known.value_format
     if known.columns is None and format != "JSON":
         yield f"value_format={format!r} needs a list of columns, such as (id INT, city STRING)"
@@ -72,7 +72,7 @@ def _of_values(statement: Statement, options: Mapping[str, Any], known: Declarat
         yield f"key_in_value=true needs value_format='JSON', not {format!r}"
 
 
-def _of_delimiter(options: Mapping[str, Any], part: str, format: str) -> Iterator[str]:
+def _of_delimiter(options: OptionValues, part: str, format: str) -> Iterator[str]:
     delimiter = delimiter_of(options, f"{part}_delimiter")
     if format != "DELIMITED":
         yield f"{part}_delimiter needs {part}_format='DELIMITED', not {format!r}"
@@ -80,7 +80,7 @@ def _of_delimiter(options: Mapping[str, Any], part: str, format: str) -> Iterato
         yield f"{part}_delimiter={delimiter!r}: allowed: a character, 'TAB' or 'SPACE'"
 
 
-def _of_keys(statement: Statement, options: Mapping[str, Any], known: Declaration) -> Iterator[str]:
+def _of_keys(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     keys = known.keys
     query = statement.query if isinstance(statement, syntax.CreateAs) else None
     is_keyless = keys.format == "NONE" and known.kind == "STREAM"
@@ -101,7 +101,7 @@ def _of_keys(statement: Statement, options: Mapping[str, Any], known: Declaratio
         yield "null_keys needs a query with GROUP BY"
 
 
-def _of_time(statement: Statement, options: Mapping[str, Any], known: Declaration) -> Iterator[str]:
+def _of_time(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     if "timestamp_format" in options and known.event_time is None:
         yield "timestamp_format needs timestamp='column'"
     if known.event_time is not None and known.columns is not None:
@@ -128,7 +128,7 @@ def event_time_error(event_time: EventTime, columns: Mapping[str, SqlType]) -> s
     return None
 
 
-def _of_schemas(statement: Statement, options: Mapping[str, Any], known: Declaration) -> Iterator[str]:
+def _of_schemas(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     """Check that the format can express the columns that a query writes."""
     if not isinstance(statement, syntax.CreateAs):
         return
@@ -145,6 +145,6 @@ def _of_schemas(statement: Statement, options: Mapping[str, Any], known: Declara
                 yield str(error).replace("field", "column", 1)
 
 
-def _of_topic(statement: Statement, options: Mapping[str, Any], known: Declaration) -> Iterator[str]:
+def _of_topic(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     if "retention_ms" in options and "delete" not in known.topic_config["cleanup.policy"]:
         yield "retention_ms has no effect on a compacted topic; add cleanup_policy='compact,delete'"

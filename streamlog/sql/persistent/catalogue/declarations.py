@@ -34,6 +34,7 @@ from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
 from streamlog.sql.persistent.catalogue.row_encoding import Encode, delimited_encoder, json_encoder
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+from streamlog.sql.typedefs import OptionValues
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -185,7 +186,7 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
     if create.kind == "TABLE" and not keys and "key" not in options:
         message = "a table needs a key: write PRIMARY KEY after its column"
         raise error_at(text, create.at, create.width, message)
-    format = options.get("value_format", options.get("format", "JSON"))
+    format: Any = options.get("value_format", options.get("format", "JSON"))
     if format == "KAFKA" and len(columns) != 1:
         raise error_at(text, create.at, create.width, "value_format='KAFKA' needs exactly one column")
     key_format = _key_format(options, semantics)
@@ -223,7 +224,7 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
 
 
 def _in_key_order(
-    text: str, create: syntax.Create, options: Mapping[str, Any], keys: Mapping[str, SqlType]
+    text: str, create: syntax.Create, options: OptionValues, keys: Mapping[str, SqlType]
 ) -> tuple[tuple[str, SqlType], ...]:
     """Return the key columns in the order that they have in the key, which `key_order='2,1'` can change."""
     by_position = {str(number): column for number, column in enumerate(keys.items(), 1)}
@@ -236,7 +237,7 @@ def _in_key_order(
     return tuple(by_position[position] for position in positions)
 
 
-def _key_format(options: Mapping[str, Any], semantics: int) -> str:
+def _key_format(options: OptionValues, semantics: int) -> str:
     default = EITHER if options.get("format") == "JSON" else "PLAIN"
     if options.get("format") == "DELIMITED" and "key_delimiter" in options:
         default = "DELIMITED"
@@ -246,7 +247,7 @@ def _key_format(options: Mapping[str, Any], semantics: int) -> str:
     return "PLAIN" if semantics == FIRST_SEMANTICS and format != "KAFKA" else format
 
 
-def _event_time(options: Mapping[str, Any], names: list[str]) -> EventTime | None:
+def _event_time(options: OptionValues, names: list[str]) -> EventTime | None:
     name = options.get("timestamp")
     if name is None:
         return None

@@ -27,6 +27,7 @@ from streamlog.sql.persistent.catalogue import log as catalogue_log
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.log import CatalogueLog
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -216,7 +217,7 @@ def _parsed(text: str) -> syntax.Create:
 
 
 def create_text(
-    kind: str, name: str, columns: dict[str, SqlType], keys: Sequence[str], topic: str, **options: Any
+    kind: str, name: str, columns: dict[str, SqlType], keys: Sequence[str], topic: str, **options: object
 ) -> str:
     """Build the CREATE statement that declares the result of a query.
 
@@ -273,5 +274,5 @@ def quoted(name: str) -> str:
     return '"' + name.replace('"', '""') + '"'
 
 
-def _literal(value: Any) -> str:
+def _literal(value: SqlValue) -> str:
     return str(value) if isinstance(value, int) else "'" + str(value).replace("'", "''") + "'"

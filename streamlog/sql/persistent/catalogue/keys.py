@@ -16,12 +16,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import isfinite
 from struct import pack
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.formats.column_decoders import (
     NUMBERS,
     from_cells,
@@ -38,6 +37,10 @@ from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import BIGINT, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
+from streamlog.sql.typedefs import Block, Column, SqlValue
+
+if TYPE_CHECKING:
+    from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
 IN_KEYS: Final = (
     *("STRING", "BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "DECIMAL", "DATE", "TIME", "TIMESTAMP"),
@@ -58,7 +61,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
     window_ms: int | None = None
     """The window size for windowed keys. It is 0 for session windows, whose keys include their end."""
     delimiter: str = ","
-    registered: Any = None
+    registered: SchemaRows | None = None
     """The `SchemaRows` of a format that uses the schema registry; see `Declared.bound`."""
 
     @property
@@ -90,7 +93,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
             found |= zip(self.names, self._decode(keys, report), strict=True)
         return {name: found[name] for name in names if name in found}
 
-    def _decode(self, keys: Sequence[bytes | None], report: Report | None = None) -> list[Sequence[Any]]:
+    def _decode(self, keys: Sequence[bytes | None], report: Report | None = None) -> list[Column]:
         """Decode all the columns of keys that have no window."""
         given: Sequence[Sequence[Any]]
         if len(self.columns) == 1 and not self.needs_conversion:
@@ -109,7 +112,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
                     report(column_name(name, type), failed, before)
         return columns
 
-    def _split(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Sequence[Any]]:
+    def _split(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Column]:
         """Return the unconverted value of each column. A malformed key yields NULL in every column."""
         if self.registered is not None:
             columns: Sequence[Sequence[Any]] = self.registered.read(keys, report)
@@ -146,7 +149,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
             for key, text in zip(keys, unquoted, strict=True)
         ]
 
-    def write(self, columns: Sequence[Sequence[Any]]) -> list[bytes | None]:
+    def write(self, columns: Sequence[Column]) -> list[bytes | None]:
         """Encode the values of the key columns as one record key per row."""
         rows = zip(*columns, strict=True)
         if self.registered is not None:
@@ -160,7 +163,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
             return [msgspec.json.encode(dict(zip(self.names, row, strict=True))) for row in rows]
         return [msgspec.json.encode(row, order="deterministic") for row in rows]
 
-    def _scalar(self, value: Any) -> bytes | None:
+    def _scalar(self, value: SqlValue) -> bytes | None:
         key = stored(value, self.columns[0][1], self.format)
         if key is not None and (self.format == "JSON" or (self.format == EITHER and key[:1] == b'"')):
             return msgspec.json.encode(value, order="deterministic")
@@ -201,7 +204,7 @@ def contains_null(key: bytes) -> bool:
     return b"null" in key and type(parts := json_or_string(key)) is list and None in parts
 
 
-def stored(value: Any, type: SqlType, format: str) -> bytes | None:
+def stored(value: SqlValue, type: SqlType, format: str) -> bytes | None:
     """Serialize one value as a record key, or as a single-column record value."""
     if value is None or isinstance(value, bytes):
         return value

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any, Final
+from typing import Final
 
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.expression_parser import UNITS_MS
+from streamlog.sql.typedefs import OptionValues, SqlValue
 
 SCHEMA_TYPES: Final = {"AVRO": "AVRO", "PROTOBUF": "PROTOBUF", "JSON_SR": "JSON"}
 """The formats that use the schema registry, and the type of their schemas."""
@@ -41,7 +41,7 @@ _OF_REGISTRY: Final = ("_schema_id", "_schema_full_name", "_protobuf_nullable_re
 _DELIMITERS: Final = {"SPACE": " ", "TAB": "\t"}
 
 
-def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str, Any]:
+def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str, SqlValue]:
     """Validate the options of a WITH clause and return them by name.
 
     Raises:
@@ -53,7 +53,7 @@ def options_of(text: str, node: syntax.Node, given: syntax.Options) -> dict[str,
         raise error_at(text, node.at, node.width, str(error)) from None
 
 
-def _checked(name: str, value: Any) -> Any:
+def _checked(name: str, value: SqlValue) -> SqlValue:
     """Return the canonical form of an option's value, or raise ValueError."""
     if name.endswith(_OF_REGISTRY):
         raise ValueError(f"{name} is not supported; omit it to use the latest schema in Schema Registry")
@@ -77,13 +77,13 @@ def _checked(name: str, value: Any) -> Any:
     return value
 
 
-def delimiter_of(options: Mapping[str, Any], name: str) -> str:
+def delimiter_of(options: OptionValues, name: str) -> str:
     """Return the character that `value_delimiter` or `key_delimiter` stands for."""
     delimiter = str(options.get(name, ","))
     return _DELIMITERS.get(delimiter.upper(), delimiter)
 
 
-def window_ms_of(text: str, node: syntax.Node, options: Mapping[str, Any]) -> int | None:
+def window_ms_of(text: str, node: syntax.Node, options: OptionValues) -> int | None:
     """Return the size of the window in the key: 0 for session windows, None if keys are not windowed.
 
     Raises:

@@ -24,10 +24,11 @@ import msgspec
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
 from streamlog.sql.functions.types import ANY, TEMPORAL, SqlType, text_of
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.formats import json_column
 
-Encode = Callable[[Sequence[Sequence[Any]], int], list[bytes | None]]
+Encode = Callable[[Sequence[Column], int], list[bytes | None]]
 """Takes the value columns and the number of rows, and returns a record value per row."""
 
 
@@ -59,7 +60,7 @@ def delimited_encoder(columns: Mapping[str, SqlType], as_numbers: bool, delimite
     ]
 
 
-def delimited_line(row: Sequence[Any], delimiter: str) -> bytes:
+def delimited_line(row: Sequence[SqlValue], delimiter: str) -> bytes:
     """Serialize one row as delimited text."""
     from csv import writer
 
@@ -69,15 +70,13 @@ def delimited_line(row: Sequence[Any], delimiter: str) -> bytes:
     return text.getvalue()[:-2].encode()
 
 
-def _cell(value: Any) -> Any:
+def _cell(value: SqlValue) -> SqlValue:
     if isinstance(value, bytes):
         return b64encode(value).decode()
     return msgspec.json.encode(value).decode() if isinstance(value, (list, dict, msgspec.Raw)) else value
 
 
-def _encodable(
-    columns: Sequence[Sequence[Any]], types: Sequence[SqlType], as_numbers: bool
-) -> list[Sequence[Any]]:
+def _encodable(columns: Sequence[Column], types: Sequence[SqlType], as_numbers: bool) -> list[Column]:
     """Convert the columns that need more than msgspec's own encoding."""
     return [
         _converted_column(column, as_numbers)
@@ -89,7 +88,7 @@ def _encodable(
     ]
 
 
-def _converted_column(column: Sequence[Any], as_numbers: bool) -> Sequence[Any]:
+def _converted_column(column: Column, as_numbers: bool) -> Column:
     if not as_numbers and types_in(column) == {Decimal}:
         strings = list(map(str, column))
         if "E" not in "".join(strings).upper():  # `str` uses an exponent for very large and small numbers.
@@ -97,14 +96,14 @@ def _converted_column(column: Sequence[Any], as_numbers: bool) -> Sequence[Any]:
     return [_converted(value, as_numbers) for value in column]
 
 
-def _may_be_infinite(column: Sequence[Any]) -> bool:
+def _may_be_infinite(column: Column) -> bool:
     try:
         return not isfinite(sum(filter(None, column)))
     except (TypeError, OverflowError):  # The values are nested, or of several types.
         return b"null" in msgspec.json.encode(column)
 
 
-def _converted(value: Any, as_numbers: bool) -> Any:
+def _converted(value: SqlValue, as_numbers: bool) -> SqlValue:
     if isinstance(value, float):
         return value if isfinite(value) else text_of(value)
     if isinstance(value, Decimal):

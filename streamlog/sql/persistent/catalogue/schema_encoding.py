@@ -22,6 +22,7 @@ from streamlog.sql.formats.schema_values import shape_of_type, sql_value, type_o
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
+from streamlog.sql.typedefs import Column, SqlValue
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -67,7 +68,7 @@ class SchemaRows:
         text = schema_of(self._type, shape_of_columns(self._columns, self._is_wrapped), previous)
         return registry.writer(registry.register(self._subject, text, self._type))
 
-    def prepare(self) -> Callable[[Sequence[Any]], bytes]:
+    def prepare(self) -> Callable[[Sequence[SqlValue]], bytes]:
         """Register the schema if necessary, and return the function that encodes one row."""
         if self._encode is None:
             writer = self._writer()
@@ -94,7 +95,7 @@ class SchemaRows:
                 )
         return self._encode
 
-    def write(self, given: Sequence[Sequence[Any]], count: int) -> list[bytes | None]:
+    def write(self, given: Sequence[Column], count: int) -> list[bytes | None]:
         """Encode the columns of `count` rows. A single unwrapped NULL becomes a null key or value."""
         encode = self.prepare()
         columns = [
@@ -109,7 +110,7 @@ class SchemaRows:
                 f"the row does not match the schema of {self._subject}: {error}"
             ) from None
 
-    def _typed(self, name: str, type: SqlType, column: Sequence[Any]) -> Sequence[Any]:
+    def _typed(self, name: str, type: SqlType, column: Column) -> Column:
         if type.name in ("INTEGER", "BIGINT"):  # A cast would truncate a fraction, which the schema rejects.
             return [
                 int(value) if isinstance(value, float) and value.is_integer() else value for value in column
@@ -123,7 +124,7 @@ class SchemaRows:
             else converted
         )
 
-    def read(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Sequence[Any]]:
+    def read(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Column]:
         """Decode keys into columns. A single column may also have been written without the registry."""
         names = list(self._columns)
         is_string = self._columns[names[0]].name == "STRING"
@@ -169,7 +170,7 @@ def _only_field(record: dict[str, Any], name: str) -> Any:
     return next(iter(record.values())) if len(record) == 1 else item(record, name)
 
 
-def _with_zone(value: Any) -> Any:
+def _with_zone(value: SqlValue) -> SqlValue:
     """Mark timestamps as UTC, because JSON Schema's `date-time` requires a time zone."""
     if isinstance(value, dict):
         return {name: _with_zone(item) for name, item in value.items()}

@@ -10,14 +10,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Sequence
 from itertools import cycle
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from streamlog.sql.formats.column_decoders import from_json
 from streamlog.sql.functions.aggregates import SqlAggregate
 from streamlog.sql.functions.types import SqlType, cast, text_of
+from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
+from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate
 
 _STORED_AS_STRINGS: Final = ("DECIMAL", "BYTES", "DATE", "TIME", "TIMESTAMP")
@@ -40,7 +42,7 @@ def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
     )
 
 
-def read_back(column: Sequence[Any], type: SqlType) -> Sequence[Any]:
+def read_back(column: Column, type: SqlType) -> Column:
     """Convert a column of stored states to values of the given type."""
     return from_json(column, type) if any(name in str(type) for name in _STORED_AS_STRINGS) else column
 
@@ -56,28 +58,28 @@ class ExactFold(Aggregate):
         # Drop the precision of the types, because a sum can have more digits than its operands.
         self._of, self._types = of, [SqlType(type.name) for type in types]
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[SqlValue]) -> Partial:
         return msgspec.to_builtins(self._of.gather(values))
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return msgspec.to_builtins(self._of.join(self._read(state), self._read(partial)))
 
-    def combined(self, partial: Any, later: Any) -> Any:
+    def combined(self, partial: Partial, later: Partial) -> Partial:
         return msgspec.to_builtins(self._of.combined(self._read(partial), self._read(later)))
 
-    def split(self, partial: Any) -> tuple[Any, Any]:
+    def split(self, partial: Partial) -> tuple[Partial, Partial]:
         return self._of.split(partial)
 
-    def merge(self, state: Any, later: Any) -> Any:
+    def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
         return msgspec.to_builtins(self._of.merge(self._read(state), self._read(later)))
 
-    def remove(self, state: Any, partial: Any) -> Any:
+    def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
         return msgspec.to_builtins(self._of.remove(self._read(state), self._read(partial)))
 
-    def result(self, state: Any) -> Any:
+    def result(self, state: AggregateState) -> SqlValue:
         return msgspec.to_builtins(self._of.result(self._read(state)))
 
-    def _read(self, state: Any) -> Any:
+    def _read(self, state: AggregateState) -> AggregateState:
         """Convert a stored state to typed values.
 
         The state is a single value, a list (of values of one argument, or of one value per argument), or a
@@ -93,7 +95,7 @@ class ExactFold(Aggregate):
         return _value(state, self._types[0])
 
 
-def _value(value: Any, type: SqlType) -> Any:
+def _value(value: SqlValue, type: SqlType) -> SqlValue:
     if type.name == "BYTES":
         return from_json([value], type)[0]
     return cast(value, type) if isinstance(value, str) and type.name != "STRING" else value

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from itertools import islice
-from typing import Any, Final, TypeGuard
+from typing import Final, TypeGuard
 
 import msgspec
 
@@ -22,6 +22,7 @@ from streamlog.sql.functions.arrays import CUBE, FOR_EACH, cube
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, name_of, own_parts_of, parts_of, shape
+from streamlog.sql.typedefs import Column, SqlValue
 
 NAMES: Final = ("EXPLODE", "CUBE_EXPLODE")
 _HINT: Final = "select it in a stream or subquery of its own, and query that"
@@ -56,8 +57,8 @@ class ExplodedQuery(msgspec.Struct):
             raise error_at(text, self.query.at, self.query.width, message)
 
     def rows(
-        self, expressions: Sequence[syntax.Expression], columns: Sequence[Sequence[Any]], count: int
-    ) -> tuple[list[list[Any]], list[int]]:
+        self, expressions: Sequence[syntax.Expression], columns: Sequence[Column], count: int
+    ) -> tuple[list[list[SqlValue]], list[int]]:
         """Return the exploded columns and the number of output rows for each input row."""
         lists = {
             number: [_elements(value, self.cubes[id(expression)]) for value in columns[number]]
@@ -146,13 +147,13 @@ def _for_each(expression: syntax.Expression, calls: Sequence[syntax.Call]) -> sy
     return syntax.Call(FOR_EACH, (function, *arrays.values()), at=at, width=width)
 
 
-def regrouped(values: Sequence[Any], sizes: Sequence[int]) -> list[list[Any]]:
+def regrouped(values: Sequence[SqlValue], sizes: Sequence[int]) -> list[list[SqlValue]]:
     """Split a flat list of results into one list per input row."""
     rest = iter(values)
     return [list(islice(rest, size)) for size in sizes]
 
 
-def _elements(value: Any, is_cube: bool) -> Sequence[Any]:
+def _elements(value: SqlValue, is_cube: bool) -> Sequence[SqlValue]:
     if not isinstance(value, list):
         return []
     return cube(value) if is_cube else value

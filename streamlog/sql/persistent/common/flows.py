@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from itertools import count
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 import msgspec
 
@@ -25,8 +25,10 @@ from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema
 from streamlog.sql.semantics import SEMANTICS
+from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
+from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -38,7 +40,7 @@ GRACE_MS: Final = 86_400_000
 class RowFlow(msgspec.Struct):
     """A stream or table of rows, with its schema, partitioning and event time."""
 
-    of: Any
+    of: StreamOrTable
     """The `streams` stream or table."""
     shape: RowSchema
     is_table: bool
@@ -62,6 +64,16 @@ class RowFlow(msgspec.Struct):
     has_missing_times: bool = False
     """Whether the other columns of `times` can be NULL, as after an outer join."""
 
+    @property
+    def stream(self) -> AnyStream:
+        """`of`, for a flow that is known to be a stream."""
+        return cast(AnyStream, self.of)
+
+    @property
+    def table(self) -> AnyTable:
+        """`of`, for a flow that is known to be a table."""
+        return cast(AnyTable, self.of)
+
     def is_spread_by(self, columns: Collection[str]) -> bool:
         """Return whether rows with equal values in these columns are already in the same task."""
         return self.spread is not None and not any(part.isdisjoint(columns) for part in self.spread)
@@ -71,7 +83,7 @@ class StepContext(msgspec.Struct, frozen=True):
     """The context in which one stateful step is built."""
 
     text: str
-    parameters: Sequence[Any]
+    parameters: Parameters
     name: str
     """The name of the step's store, and the prefix for its other stores and repartition topics."""
     retention_ms: int | None = None

@@ -15,7 +15,6 @@ from typing import Any
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import AggregateCall
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
@@ -25,7 +24,9 @@ from streamlog.sql.parsing.tree_transforms import shape
 from streamlog.sql.persistent.catalogue.keys import KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
+from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Aggregates, count
 from streamlog.streams.steps.aggregates.members import OfSorted
 
@@ -37,13 +38,13 @@ class _GroupValue(Aggregate):
     holds = 1
     commutes = True
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[SqlValue]) -> Partial:
         return values[-1]
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial
 
-    def remove(self, state: Any, partial: Any) -> Any:
+    def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
         return state
 
 
@@ -145,7 +146,7 @@ class GroupStates:
         made = about.make(selector, *fold.constants)
         return ExactFold(made, selector, types) if is_exact and not has_own_state else made
 
-    def from_legacy(self, state: list[Any]) -> Any:
+    def from_legacy(self, state: list[Any]) -> AggregateState:
         """Convert a legacy state, which starts with the grouping value. See `migration`."""
         group, *parts = state
         if self._stored:
@@ -158,7 +159,7 @@ class GroupStates:
         """Return the grouping values and window bounds among `used` that are read from record keys."""
         return self._keys.read(keys, [name for name in used if name not in self._stored])
 
-    def state_columns(self, states: list[Any], used: Collection[str]) -> Block:
+    def state_columns(self, states: list[AggregateState], used: Collection[str]) -> Block:
         """Return the other columns among `used`, given the states."""
         results = dict(zip(self._names, self.aggregates.result_columns(states), strict=True))
         found: Block = {name: results[part] for name, part in self._stored.items() if name in used}
@@ -172,7 +173,7 @@ class GroupStates:
             found[f"aggregate {number}"] = column
         return found
 
-    def row_counts(self, states: list[Any]) -> Sequence[Any]:
+    def row_counts(self, states: list[AggregateState]) -> Column:
         """Return the number of rows in each group."""
         return self.aggregates.as_columns(states)[self.counter]
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.sql import provenance, syntax
-from streamlog.sql.columns.topic_source import Block, TopicSource
+from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
@@ -26,11 +26,13 @@ from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.processor import batches
 
 if TYPE_CHECKING:
+    from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.declarations import Declaration
     from streamlog.streams.app import Streams
     from streamlog.streams.steps.processor import Batch
@@ -192,7 +194,7 @@ def _needs_plain_keys(side: QuerySource, is_joined: bool) -> bool:
     return is_composite and any(type.name not in _KEYS for _, type in side.keys.columns)
 
 
-def key_converter(keys: KeyLayout, to: KeyLayout) -> Callable[[Any], Any]:
+def key_converter(keys: KeyLayout, to: KeyLayout) -> Callable[[Record], tuple[bytes | None, SqlValue]]:
     """Return a step that converts record keys to another format."""
     convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to)[0])
 

@@ -18,13 +18,14 @@ from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.catalogue.keys import EITHER
 from streamlog.sql.persistent.common.inputs import key_converter
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
+from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.typedefs import AnyStream
 
 if TYPE_CHECKING:
     from streamlog.sql.formats.event_time import EventTime
     from streamlog.sql.persistent.catalogue.declarations import Declaration
     from streamlog.streams.steps.processor import Batch
-    from streamlog.streams.stream import Stream
 
 
 def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
@@ -35,7 +36,7 @@ def for_type(expression: syntax.Expression, type: SqlType) -> syntax.Expression:
 
 
 def serialized(
-    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Sequence[Any]
+    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Parameters
 ) -> StreamExpression:
     """Return an expression that computes the value columns of the target and serializes them. None stays None."""
     computes, encode = [rows.compute(column) for column in columns], target.encoder()
@@ -50,7 +51,7 @@ def serialized(
 
 
 def encoded_key(
-    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Sequence[Any]
+    rows: RowExpressions, columns: Sequence[syntax.Expression], target: Declaration, parameters: Parameters
 ) -> StreamExpression:
     """Return an expression that computes keys in the target's key format."""
     computes, text = (
@@ -60,9 +61,7 @@ def encoded_key(
     return StreamExpression(text, lambda some: target.keys.write([compute(some) for compute in computes]))
 
 
-def write_results(
-    results: Stream[Any, Any], target: Declaration, has_final_keys: bool, sets_time: bool
-) -> None:
+def write_results(results: AnyStream, target: Declaration, has_final_keys: bool, sets_time: bool) -> None:
     """Add the last steps of a query.
 
     Args:
@@ -79,16 +78,14 @@ def write_results(
     results.to(target.topic)
 
 
-def _with_raw_keys(stream: Stream[Any, Any]) -> Stream[Any, Any]:
+def _with_raw_keys(stream: AnyStream) -> AnyStream:
     """Return the same stream, with keys that functions receive as bytes."""
     stream = copy(stream)
     stream.key_format = stream.program.format(None, "key")
     return stream
 
 
-def _with_event_time(
-    results: Stream[Any, Any], target: Declaration, event_time: EventTime
-) -> Stream[Any, Any]:
+def _with_event_time(results: AnyStream, target: Declaration, event_time: EventTime) -> AnyStream:
     """Set each record's timestamp to the time that a reader of the target would find in it."""
     source = TopicSource(results.program.cluster.consumer, target.topic, 0, "", target.layout())
     rule = source.time_rule(event_time)

@@ -23,17 +23,17 @@ from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.compiler import Compiler
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.identity import storable, unified
 from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
 
-Compute = Callable[[list[Any]], list[Any]]
+Compute = Callable[[list[Any]], list[SqlValue]]
 _PYTHON: Final = {
     "BOOLEAN": bool, "INTEGER": int, "BIGINT": int, "DOUBLE": float, "DECIMAL": Decimal, "STRING": str,
     "BYTES": bytes, "DATE": date, "TIME": time, "TIMESTAMP": datetime,
@@ -77,7 +77,7 @@ class RowSchema:
         self.columns, self.unsure = dict(columns), unsure
         self.fields = {name: f"f{number}" for number, name in enumerate(columns)}
         types = {name: Any if name in unsure else _type(type) for name, type in columns.items()}
-        self.type: type[Any] = msgspec.defstruct(
+        self.type: type[RowStruct] = msgspec.defstruct(
             "Row",
             [
                 (self.fields[name], type, None) if name in optional else (self.fields[name], type)
@@ -104,7 +104,7 @@ class RowExpressions:
         text: str,
         expressions: ExpressionEvaluator,
         shape: RowSchema,
-        parameters: Sequence[Any],
+        parameters: Parameters,
         semantics: int = FIRST_SEMANTICS,
     ) -> None:
         self._semantics = semantics
@@ -199,12 +199,12 @@ class RowExpressions:
         return error_at(self._text, expression.at, expression.width, message)
 
 
-def _finite(column: list[Any]) -> list[Any]:
+def _finite(column: list[SqlValue]) -> list[SqlValue]:
     """Replace NaN and infinity with strings, because JSON would write them all as null."""
     return [text_of(value) if type(value) is float and not isfinite(value) else value for value in column]
 
 
-def _fitted(column: list[Any], to: SqlType) -> list[Any]:
+def _fitted(column: list[SqlValue], to: SqlType) -> list[SqlValue]:
     """Coerce undeclared values to the inferred type, so that 5.0 and '5' both become the integer key 5.
 
     Values that cannot be converted are kept.

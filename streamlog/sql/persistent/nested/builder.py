@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -41,6 +41,7 @@ from streamlog.sql.persistent.nested.relations import (
 )
 from streamlog.sql.persistent.nested.time_ranges import closing, range_of
 from streamlog.sql.persistent.nested.top_n import distinct, rank
+from streamlog.sql.typedefs import Fingerprint
 from streamlog.streams.rows.topology import SourceNode
 
 if TYPE_CHECKING:
@@ -59,7 +60,7 @@ class FlowBuilder:
     """
 
     def __init__(
-        self, app: Streams, step: StepContext, grace_ms: int | None, windowed: Collection[Any] = ()
+        self, app: Streams, step: StepContext, grace_ms: int | None, windowed: Collection[Fingerprint] = ()
     ) -> None:
         """Prepare to build.
 
@@ -71,9 +72,9 @@ class FlowBuilder:
         """
         self._app, self._step, self._grace_ms = app, step, grace_ms
         self.windowed, self.is_unbounded = set(windowed), False
-        self._signatures: dict[int, Any] = {}
-        self._needs: dict[Any, set[str]] = {}
-        self._flows: dict[Any, RowFlow] = {}
+        self._signatures: dict[int, Fingerprint] = {}
+        self._needs: dict[Fingerprint, set[str]] = {}
+        self._flows: dict[Fingerprint, RowFlow] = {}
         self._counts: Counter[str] = Counter()
 
     def build(self, relation: Relation, names: Collection[str]) -> RowFlow:

@@ -11,7 +11,6 @@ from operator import ne
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import TEMPORAL, SqlType
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS, NULL_KEY
@@ -20,6 +19,7 @@ from streamlog.sql.persistent.common.flows import GroupSpec, RowFlow, StepContex
 from streamlog.sql.persistent.common.group_states import GroupStates, is_decimal_average, retraction_error
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
 from streamlog.sql.persistent.common.windows import windows_of
+from streamlog.sql.typedefs import Block
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import written_keys

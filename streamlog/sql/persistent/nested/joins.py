@@ -9,7 +9,7 @@ Without a limit in time or RETENTION, the rows of both sides are kept indefinite
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from streamlog.config.durations import format_duration
@@ -19,6 +19,7 @@ from streamlog.sql.persistent.catalogue.keys import NULL_KEY
 from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext, shape_of
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.stored_rows import RowFormat, key_of, lifetime_of, row_loop
+from streamlog.sql.typedefs import RowStruct
 from streamlog.streams.rows.topology import Node
 from streamlog.streams.steps.group_rows import GroupInput
 from streamlog.streams.steps.joins.changelog_join import join_changes
@@ -46,7 +47,7 @@ def join(step: StepContext, left: RowFlow, right: RowFlow, spec: JoinSpec) -> Ro
         stream = program.stream(_by_key(step, left, spec, 0).node, keys, left.of.value_format)
         word = "join" if spec.kind == "INNER" else "left_join"
         return RowFlow(
-            join_table(stream, word, right.of, joiner, shape.type, condition), shape, False, spread=spread
+            join_table(stream, word, right.table, joiner, shape.type, condition), shape, False, spread=spread
         )
     detail = f"{joiner}{'' if condition is None else f', where {condition}'}"
     if not left.is_table and not right.is_table and (spec.kind == "INNER" or spec.span_ms is not None):
@@ -149,7 +150,7 @@ def _shape(flows: Sequence[RowFlow], names: Sequence[str]) -> RowSchema:
 
 def _pair_loop(
     flows: Sequence[RowFlow], shape: RowSchema, emits_unmatched: tuple[bool, bool] = (False, False)
-) -> Any:
+) -> Callable[..., list[RowStruct]]:
     """Compile a function that merges two lists of rows. A row can be None if the other side's is unmatched."""
     sources = {
         name: f"None if {row} is None else {row}.{field}" if can_be_missing else f"{row}.{field}"
@@ -167,7 +168,7 @@ def _condition(step: StepContext, flows: Sequence[RowFlow], condition: syntax.Ex
     )
 
 
-def _pairwise(name: str, loop: Any) -> ValueJoiner:
+def _pairwise(name: str, loop: Callable[..., list[RowStruct]]) -> ValueJoiner:
     def join_pair(left: Any, right: Any) -> Any:
         return loop([left], [right])[0]
 

@@ -29,6 +29,7 @@ from streamlog.sql.persistent.nested.stored_rows import (
     sorting_grace_ms,
     spread_of,
 )
+from streamlog.sql.typedefs import RowStruct
 from streamlog.streams.steps import over as operators
 from streamlog.streams.steps.over import GroupSlice
 from streamlog.streams.steps.time_order import in_time_order
@@ -103,15 +104,15 @@ class SqlOverFunctions:
         sources = {name: f"r.{field}" for name, field in shape.fields.items()} | variables
         self._build = row_loop(self.shape, sources, "r", *variables.values())
 
-    def results(self, parts: list[GroupSlice]) -> list[Any]:
+    def results(self, parts: list[GroupSlice]) -> list[RowStruct]:
         """Return the result row for each wanted row of each part."""
         return self._evaluate(parts, advances=False)
 
-    def advance(self, parts: list[GroupSlice]) -> list[Any]:
+    def advance(self, parts: list[GroupSlice]) -> list[RowStruct]:
         """Return the same, and move the rows that no later row needs from each part to its summary."""
         return self._evaluate(parts, advances=True)
 
-    def _evaluate(self, parts: list[GroupSlice], advances: bool) -> list[Any]:
+    def _evaluate(self, parts: list[GroupSlice], advances: bool) -> list[RowStruct]:
         if not parts:
             return []
         rows = list(chain.from_iterable(part.rows for part in parts))

@@ -18,8 +18,10 @@ from streamlog.sql.functions.accumulators import WithNulls
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
+from streamlog.sql.typedefs import RowStruct, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import col
+from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate
 
 WIDE_FRAME_ROWS: Final = 100
@@ -55,20 +57,20 @@ class OverFunction:
             back = offset if call.name == "LAG" else -offset
             self.reach, self.is_causal = (max(0, back), max(0, -back)), back >= 0
 
-    def arguments(self, rows: list[Any]) -> list[list[Any]]:
+    def arguments(self, rows: list[RowStruct]) -> list[list[SqlValue]]:
         """Compute the columns that `WindowPartition.arguments` must have."""
         return [compute(rows) for compute in self._computes]
 
     def results(
-        self, part: WindowPartition, first: int, last: int, summary: Any, is_stream: bool
-    ) -> tuple[list[Any], int]:
+        self, part: WindowPartition, first: int, last: int, summary: AggregateState, is_stream: bool
+    ) -> tuple[list[SqlValue], int]:
         """Return the results for a range of rows, and the index of the first row that later rows can need."""
         results = FUNCTIONS[self._call.name][0](part)[first:last]
         if summary:
             results = [summary + result for result in results]
         return results, len(part) - (self.reach[0] or 0)
 
-    def summary(self, part: WindowPartition, count: int, summary: Any) -> Any:
+    def summary(self, part: WindowPartition, count: int, summary: AggregateState) -> AggregateState:
         """Add the first `count` rows of a part to the summary of those before it."""
         if self._call.name == "DENSE_RANK":  # peers that remain in the part are counted there
             return (summary or 0) + len(set(part.peers[:count]).difference(part.peers[count : count + 1]))
@@ -95,13 +97,13 @@ class _End(Aggregate):
         super().__init__()
         self._index = index
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[SqlValue]) -> Partial:
         return [values[self._index]]
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial if state is None or self._index else state
 
-    def result(self, state: Any) -> Any:
+    def result(self, state: AggregateState) -> SqlValue:
         return state[0]
 
 
@@ -142,7 +144,7 @@ class FrameFunction(OverFunction):
         self._of_nothing = about.of_nothing
         return about.make(col if self._computes else None, *constants)
 
-    def arguments(self, rows: list[Any]) -> list[list[Any]]:
+    def arguments(self, rows: list[RowStruct]) -> list[list[SqlValue]]:
         columns = super().arguments(rows)
         if self._about.takes_numbers:
             columns = [numbers_only(column, type) for column, type in zip(columns, self._types, strict=True)]
@@ -153,8 +155,8 @@ class FrameFunction(OverFunction):
         return columns or [[1] * len(rows)]
 
     def results(
-        self, part: WindowPartition, first: int, last: int, summary: Any, is_stream: bool
-    ) -> tuple[list[Any], int]:
+        self, part: WindowPartition, first: int, last: int, summary: AggregateState, is_stream: bool
+    ) -> tuple[list[SqlValue], int]:
         values, frames = part.arguments[0], frames_of(self._call, part)[first:last]
         start, end = frames[-1]
         if self._is_cumulative:
@@ -177,15 +179,15 @@ class FrameFunction(OverFunction):
         results = [self._of_nothing if state is None else result(state) for state in states]
         return results, end if self._is_cumulative else start
 
-    def summary(self, part: WindowPartition, count: int, summary: Any) -> Any:
+    def summary(self, part: WindowPartition, count: int, summary: AggregateState) -> AggregateState:
         return self._added(summary, part.arguments[0][:count]) if self._is_cumulative else None
 
-    def _added(self, state: Any, values: list[Any]) -> Any:
+    def _added(self, state: AggregateState, values: list[SqlValue]) -> AggregateState:
         if not self._keeps_nulls and has_none(values):
             values = [value for value in values if value is not None]
         return self._aggregate.join(state, self._aggregate.gather(values)) if values else state
 
-    def _sliding(self, values: list[Any], frames: Sequence[tuple[int, int]]) -> list[Any]:
+    def _sliding(self, values: list[SqlValue], frames: Sequence[tuple[int, int]]) -> list[SqlValue]:
         """Return the state of each frame, from one state for its rows before a pivot and one for the rest."""
         singles = [self._added(None, [value]) for value in values]
         states: list[Any] = []
@@ -203,7 +205,7 @@ class FrameFunction(OverFunction):
             states.append(self._merged(tails[pivot - start], rest))
         return states
 
-    def _merged(self, state: Any, later: Any) -> Any:
+    def _merged(self, state: AggregateState, later: AggregateState) -> AggregateState:
         return later if state is None else state if later is None else self._aggregate.merge(state, later)
 
 

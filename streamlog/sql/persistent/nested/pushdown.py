@@ -31,6 +31,7 @@ from streamlog.sql.persistent.nested.relations import (
     substituted,
     volatile_call,
 )
+from streamlog.sql.typedefs import Parameters
 
 Conditions = Sequence[syntax.Expression]
 MIRRORED: Final = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
@@ -39,7 +40,7 @@ MIRRORED: Final = {"=": "=", "<": ">", ">": "<", "<=": ">=", ">=": "<="}
 class Pushdown:
     """The rewriter of one statement."""
 
-    def __init__(self, text: str, parameters: Sequence[Any]) -> None:
+    def __init__(self, text: str, parameters: Parameters) -> None:
         self._text, self._parameters = text, parameters
 
     def __call__(self, relation: Relation, conditions: Conditions = ()) -> Relation:

@@ -9,8 +9,8 @@ no selected columns do, as after a join of many rows with many, the keys have no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import STRING, SqlType
@@ -33,6 +33,7 @@ from streamlog.sql.persistent.nested.relations import (
 )
 from streamlog.sql.persistent.nested.translator import QueryTranslator
 from streamlog.sql.semantics import SEMANTICS
+from streamlog.sql.typedefs import Fingerprint, Parameters
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
@@ -56,7 +57,7 @@ class NestedQuery:
         text: str,
         query: syntax.Query,
         side_of: Callable[[syntax.TableReference], QuerySource],
-        parameters: Sequence[Any],
+        parameters: Parameters,
     ) -> None:
         """Plan and validate the query. `side_of` resolves the name of a stream, table or topic.
 
@@ -114,7 +115,7 @@ class NestedQuery:
         return len(self.topics) > 1 or self.partitions > 1
 
     @property
-    def state(self) -> Any:
+    def state(self) -> Fingerprint:
         """A value that is equal for queries that differ only in what follows their last stateful step."""
         relation = self._relation
         while isinstance(relation, (Project, Filter)):
@@ -158,7 +159,7 @@ class NestedQuery:
             flow = updating(flow)
         rows, parameters = self._step.rows(flow.shape), self._step.parameters
         values = dict(zip(target.order if inserts else self.names, self._values.values(), strict=True))
-        stream = flow.of.to_stream() if flow.is_table else flow.of
+        stream = flow.table.to_stream() if flow.is_table else flow.stream
         encodes_keys = bool(target.keys.columns) and not flow.is_table
         if encodes_keys:
             keys = [values[key] for key in target.keys.names]

@@ -8,7 +8,7 @@ that occurs several times has the same `signature` each time, and is computed on
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -20,6 +20,7 @@ from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import BIGINT, TIMESTAMP, SqlType
 from streamlog.sql.parsing.tree_transforms import changed, columns_in, parts_of, shape
 from streamlog.sql.persistent.common.inputs import QuerySource
+from streamlog.sql.typedefs import Fingerprint
 
 Columns = Mapping[str, SqlType]
 WINDOW: Final = "a window."
@@ -47,7 +48,7 @@ class Relation(msgspec.Struct, eq=False):
         return ()
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         """Whatever else decides the rows of the result."""
         return ()
 
@@ -78,7 +79,7 @@ class Scan(Relation, eq=False):
         return [] if self.side.is_table else [self.column(name) for name in names if name in source.columns]
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         return self.side.name
 
 
@@ -115,7 +116,7 @@ class Project(Relation, eq=False):
         return list(self.values.values())
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         return tuple(self.columns.items()), tuple(self.exploded.items())
 
 
@@ -131,7 +132,7 @@ class Windows(Relation, eq=False):
         return self.time, *self.partition_by
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         return shape(msgspec.structs.replace(self.window, time=None, partition_by=()))
 
 
@@ -148,7 +149,7 @@ class Join(Relation, eq=False):
         return self.conditions
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         return self.clause.kind, self.clause.grace_ms, tuple(table is None for table in self.tables)
 
 
@@ -166,7 +167,7 @@ class Group(Relation, eq=False):
         ]
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         folds = [(fold.about.name, len(fold.arguments), repr(fold.constants)) for fold in self.folds.values()]
         return tuple(self.columns), tuple(folds)
 
@@ -193,7 +194,7 @@ class Over(Relation, eq=False):
         return list(self.calls.values())
 
     @property
-    def details(self) -> Any:
+    def details(self) -> Hashable:
         return tuple(self.calls), self.limit
 
 
@@ -205,7 +206,7 @@ class Union(Relation, eq=False):
     """The rows of all inputs, which have the same columns."""
 
 
-def signature(relation: Relation, known: dict[int, Any]) -> Any:
+def signature(relation: Relation, known: dict[int, Fingerprint]) -> Fingerprint:
     """Return a value that is equal for relations that have the same rows and column names.
 
     Args:

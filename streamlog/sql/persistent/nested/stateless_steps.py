@@ -24,9 +24,11 @@ from streamlog.sql.persistent.common.flows import RowFlow, StepContext, shape_of
 from streamlog.sql.persistent.common.row_expressions import Compute, RowSchema, StreamExpression, is_true
 from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, is_clock, names_in
 from streamlog.sql.persistent.nested.time_ranges import Range, is_bound, range_of
+from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.topology import CLOCK, EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
 from streamlog.streams.steps.evaluation import computed
 
 if TYPE_CHECKING:
@@ -101,13 +103,13 @@ def _computes(
     return [compiled(name, type) for name, type in shape.columns.items()]
 
 
-def _rows(shape: RowSchema, columns: Sequence[Sequence[Any]], count: int) -> list[Any]:
+def _rows(shape: RowSchema, columns: Sequence[Column], count: int) -> list[Any]:
     return list(map(shape.type, *columns)) if columns else [shape.type()] * count
 
 
 def _mapped(
     step: StepContext, flow: RowFlow, shape: RowSchema, values: Mapping[str, syntax.Expression]
-) -> Any:
+) -> StreamOrTable:
     computes = _computes(step, flow.shape, shape, values)
     text = ", ".join(written(values[name], step.parameters) for name in shape.columns) or "no columns"
     select = StreamExpression(
@@ -122,7 +124,7 @@ def _exploded(
     shape: RowSchema,
     values: Mapping[str, syntax.Expression],
     cubes: Mapping[str, bool],
-) -> Any:
+) -> AnyStream:
     rows, expressions = step.rows(flow.shape), [values[name] for name in shape.columns]
     computes = [rows.compute(expression) for expression in expressions]
     explosion = ExplodedQuery(
@@ -134,7 +136,7 @@ def _exploded(
         return regrouped(_rows(shape, columns, sum(sizes)), sizes)
 
     text = ", ".join(written(expression, step.parameters) for expression in expressions)
-    return flow.of.flat_map(StreamExpression(text, explode), value=shape.type)
+    return flow.stream.flat_map(StreamExpression(text, explode), value=shape.type)
 
 
 def project(
@@ -284,10 +286,11 @@ def union(step: StepContext, flows: Sequence[RowFlow], columns: Mapping[str, Sql
     values = {name: syntax.Name(name) for name in columns}
     flows = [replace(flow, of=_mapped(step, flow, shape, values), shape=shape) for flow in flows]
     is_table = any(flow.is_table for flow in flows)
+    of: StreamOrTable
     if is_table:
-        of = _merged_tables([updating(flow).of for flow in flows])
+        of = _merged_tables([updating(flow).table for flow in flows])
     else:
-        of = flows[0].of.merge(*(flow.of for flow in flows[1:]))
+        of = flows[0].stream.merge(*(flow.stream for flow in flows[1:]))
         of.value_format, of.is_moved = flows[0].of.value_format, True
     times = {
         name: (min(flow.times[name][0] for flow in flows), max(flow.times[name][1] for flow in flows))
@@ -305,7 +308,7 @@ def union(step: StepContext, flows: Sequence[RowFlow], columns: Mapping[str, Sql
     )
 
 
-def _merged_tables(tables: Sequence[Any]) -> Any:
+def _merged_tables(tables: Sequence[AnyTable]) -> AnyTable:
     """Combine the changes of several tables, prefixing each key with the number of its table."""
 
     def merge(*inputs: RowBatch | None) -> RowBatch:

@@ -21,6 +21,7 @@ from streamlog.sql.functions.types import ANY, NESTED
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY
 from streamlog.sql.persistent.common.flows import GRACE_MS, ExpiryTime, RowFlow, StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
+from streamlog.sql.typedefs import RowStruct, SqlValue
 from streamlog.streams.rows.batch import has_none, types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, format_of, json_column
@@ -87,13 +88,13 @@ class RowFormat(Format):
     def _encode_one(self, row: Any) -> bytes | None:
         return self.encode([row])[0]
 
-    def decode(self, column: Bytes) -> list[Any]:
+    def decode(self, column: Bytes) -> list[RowStruct | None]:
         try:
             return list(starmap(self._type, map(self._unpack, column)))  # type: ignore[arg-type]
         except (msgspec.DecodeError, TypeError):
             return super().decode(column)
 
-    def _decode_one(self, data: bytes) -> Any:
+    def _decode_one(self, data: bytes) -> SqlValue:
         return self._type(
             *(self._general.decode_one(data[1:]) if data[:1] == _IRREGULAR else self._unpack(data))
         )
@@ -201,7 +202,7 @@ def lifetime_of(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> L
     return Lifetime(deadlines, step.retention_ms)
 
 
-def row_loop(shape: RowSchema, sources: Mapping[str, str], *variables: str) -> Callable[..., list[Any]]:
+def row_loop(shape: RowSchema, sources: Mapping[str, str], *variables: str) -> Callable[..., list[RowStruct]]:
     """Compile a function that builds a row from each element of some lists, one for each variable.
 
     `sources` has the Python expression for each column of the shape.

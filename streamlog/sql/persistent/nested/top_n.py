@@ -28,6 +28,7 @@ from streamlog.sql.persistent.nested.stored_rows import (
     spread_of,
 )
 from streamlog.sql.persistent.nested.time_ranges import range_of
+from streamlog.sql.typedefs import RowStruct
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.sort_order import SortOrder
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
@@ -36,7 +37,7 @@ from streamlog.streams.steps.keyed_state import Updates
 from streamlog.streams.steps.time_order import in_time_order
 from streamlog.streams.steps.top_n import ROW_NUMBER, Ranking, top
 
-Number = Callable[[list[Any]], list[Any]]
+Number = Callable[[list[Any]], list[RowStruct]]
 """Converts the ranked rows of a partition to result rows."""
 
 
@@ -106,7 +107,7 @@ def _numbering(shape: RowSchema, spec: RankSpec, ranking: Ranking) -> tuple[RowS
     return result, lambda rows: loop(rows, ranking.numbers(ranking.order.keys(rows)))
 
 
-def _unchanged(rows: list[Any]) -> list[Any]:
+def _unchanged(rows: list[RowStruct]) -> list[RowStruct]:
     return rows
 
 

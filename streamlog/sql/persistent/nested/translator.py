@@ -20,7 +20,6 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, Named, Plan
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.columns.window_tables import BOUNDS, check_time
 from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, UNKNOWN, SqlType, wider
 from streamlog.sql.lexer import error_at
@@ -45,6 +44,7 @@ from streamlog.sql.persistent.nested.relations import (
     renamed,
     with_calls,
 )
+from streamlog.sql.typedefs import Block, Parameters
 
 RESULT: Final = "query."
 """The prefix of the result columns of a query."""
@@ -81,7 +81,7 @@ class QueryTranslator:
     """
 
     def __init__(
-        self, text: str, parameters: Sequence[Any], side_of: Callable[[syntax.TableReference], QuerySource]
+        self, text: str, parameters: Parameters, side_of: Callable[[syntax.TableReference], QuerySource]
     ) -> None:
         self._text, self._parameters, self._side_of = text, parameters, side_of
         self.expansions = Expansions()

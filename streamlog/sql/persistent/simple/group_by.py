@@ -6,7 +6,6 @@ ksqlDB does not support on tables, such as MAX, the group is deleted instead, as
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
@@ -18,8 +17,10 @@ from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error
 from streamlog.sql.persistent.common.row_expressions import RowExpressions
 from streamlog.sql.persistent.common.windows import windows_of
+from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.typedefs import AggregateState, AnyTable, StreamOrTable
 from streamlog.streams.steps.aggregation import add_aggregation
 from streamlog.streams.table import Table
 
@@ -44,7 +45,7 @@ class GroupBy:
 
     # -- rows to states --------------------------------------------------------------------------------------
 
-    def table(self, of: Any) -> Any:
+    def table(self, of: StreamOrTable) -> AnyTable:
         """Group and aggregate a stream or table, and return the table of states."""
         plan, query, rows = self._plan, self._plan.query, self._rows
         is_table, is_final = isinstance(of, Table), query.emit == "FINAL"
@@ -79,7 +80,7 @@ class GroupBy:
         )
         return table.emit("final") if is_final else table
 
-    def state_of_before(self, state: list[Any]) -> Any:
+    def state_of_before(self, state: list[Any]) -> AggregateState:
         """Convert a legacy state, which starts with the grouping value. See `migration`."""
         return self._states.from_legacy(state)
 
@@ -104,7 +105,7 @@ class GroupBy:
             return [None if state is None else value for value, state in zip(values, states, strict=True)]
         return values
 
-    def _result(self, expression: syntax.Expression, found: dict[str, Any], size: int) -> Sequence[Any]:
+    def _result(self, expression: syntax.Expression, found: dict[str, Any], size: int) -> Column:
         """Compute a result column. The average of decimals is written as a string, or as a number if rounded."""
         results = self._plan.results
         column = results.compute(expression, found, size)

@@ -22,7 +22,6 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator, Named
-from streamlog.sql.columns.topic_source import Block
 from streamlog.sql.functions.types import ANY, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
@@ -32,6 +31,7 @@ from streamlog.sql.persistent.common.flows import GRACE_MS, RowFlow
 from streamlog.sql.persistent.common.inputs import QuerySource, flow_of
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
 from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.typedefs import Block, Parameters
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joins.foreign_key_join import join_foreign
@@ -67,7 +67,7 @@ class JoinOperand(NamedTuple):
         if self.partitions in (None, partitions):
             return self
         return self._replace(
-            flow=replace(self.flow, of=self.flow.of.repartition(partitions), partitions=partitions)
+            flow=replace(self.flow, of=self.flow.stream.repartition(partitions), partitions=partitions)
         )
 
 
@@ -93,7 +93,7 @@ class JoinedSources:
     """The input of a query that joins several sources."""
 
     def __init__(
-        self, text: str, joins: Sequence[syntax.Join], sides: Sequence[QuerySource], parameters: Sequence[Any]
+        self, text: str, joins: Sequence[syntax.Join], sides: Sequence[QuerySource], parameters: Parameters
     ) -> None:
         """Validate the joins. `sides` holds the first source, followed by the source of each join.
 
@@ -263,8 +263,8 @@ class JoinedSources:
                 "store": plain_name(f"pairs-with-{side.name.lower()}"),
             }
         moving = [self._expression(half, number) for half in (first, second) if not half.is_key]
-        of = left.of if left.is_table or first.is_key else left.of.rekey(moving[0])
-        other = right.of if second.is_key else right.of.rekey(moving[-1])
+        of: Any = left.of if left.is_table or first.is_key else left.stream.rekey(moving[0])
+        other: Any = right.of if second.is_key else right.stream.rekey(moving[-1])
         joiner = _joiner(left.shape, right.shape, shape, written(join.on, self._parameters))
         word, is_foreign = _WORDS[how.kind], left.is_table and not first.is_key
         if is_foreign:

@@ -31,6 +31,7 @@ from streamlog.sql.persistent.common.outputs import encoded_key, for_type, seria
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables
+from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
 from streamlog.streams.table import Table as StreamsTable
 
@@ -73,7 +74,7 @@ class SimpleQuery:
         text: str,
         query: syntax.Query,
         source: SimpleQueryInput,
-        parameters: Sequence[Any],
+        parameters: Parameters,
         semantics: int,
     ) -> None:
         """Plan and validate the query.
@@ -262,7 +263,7 @@ class SimpleQuery:
             results = groups.table(of).to_stream().batches(groups.results, value="bytes")
             write_results(results, target, has_final_keys=False, sets_time=True)
             return app
-        stream = of.to_stream() if has_changes else of
+        stream = of.to_stream() if isinstance(of, StreamsTable) else of
         columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
         keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
         has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False

@@ -25,6 +25,7 @@ from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
 from streamlog.sql.conversions import Problem, Problems, combined
+from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, QueryStatus
 from streamlog.streams.rows.error_policy import Faults
@@ -87,7 +88,7 @@ def dead_letters_of(entry: CatalogueEntry) -> str | None:
     return entry.dead_letters
 
 
-def marking_errors(function: Callable[..., Any]) -> Callable[..., Any]:
+def marking_errors(function: Implementation) -> Implementation:
     """Wrap a user-defined function, so that its exceptions can be distinguished from those of SQL.
 
     The function may be slow, so a query can also be cancelled between two calls.

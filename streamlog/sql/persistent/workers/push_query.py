@@ -37,6 +37,7 @@ from streamlog.sql.persistent.common.explode import NAMES as EXPLODE
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
+from streamlog.sql.typedefs import Parameters
 from streamlog.streams.running.main_loop import opened
 from streamlog.streams.running.topics import OUTPUT
 
@@ -156,7 +157,7 @@ class PushConsumers:
             consumer.close()
 
 
-def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Changes:
+def push(context: Context, text: str, query: syntax.Query, parameters: Parameters) -> Changes:
     """Plan a SELECT with EMIT CHANGES or EMIT FINAL and return its rows.
 
     Raises:
@@ -199,7 +200,7 @@ def push(context: Context, text: str, query: syntax.Query, parameters: Sequence[
     )
 
 
-def _validated(context: Context, text: str, query: syntax.Query, parameters: Sequence[Any]) -> Continuous:
+def _validated(context: Context, text: str, query: syntax.Query, parameters: Parameters) -> Continuous:
     persistent = context.planner.persistent_query(text, query, parameters)
     persistent.application(context.cluster, NAME, _target(persistent))
     return persistent

@@ -10,8 +10,9 @@ from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.group_reduce import LISTS, fold_groups
+from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 
-Partials = dict[Any, Any]
+Partials = dict[Any, Partial]
 
 
 class Aggregate:
@@ -33,15 +34,15 @@ class Aggregate:
     def __repr__(self) -> str:
         return f"{self.name}({self.argument or ''})"
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[Value]) -> Any:
         """Return the partial of some values, which are in order and are not None."""
         raise NotImplementedError
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> Any:
         """Return the state after a partial. `state` is None for a new key, and must not be changed."""
         raise NotImplementedError
 
-    def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Any]) -> None:
+    def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Value]) -> None:
         """Add rows to the partials of their keys. `column` has the argument of each row; None is ignored."""
         by_key: defaultdict[Any, list[Any]] = defaultdict(list)
         if has_none(column):
@@ -56,7 +57,7 @@ class Aggregate:
             partial = gather(values)
             partials[key] = self.combined(partials[key], partial) if key in partials else partial
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Any]:
         """Return the partial of each of `count` groups, or None if it has no values.
 
         `groups` has the number of each row's group, and `column` its argument.
@@ -70,34 +71,34 @@ class Aggregate:
             None if values is None else gather(values) for values in fold_groups(LISTS, groups, count, column)
         ]
 
-    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Any]:
         """Combine the partials of each group in order. The arguments are like those of `gather_all`."""
         return [
             None if some is None else some[0] if len(some) == 1 else self._all_combined(some)
             for some in fold_groups(LISTS, groups, count, partials)
         ]
 
-    def _all_combined(self, partials: list[Any]) -> Any:
+    def _all_combined(self, partials: list[Partial]) -> Partial:
         """Combine one or more partials. Doing so in halves avoids quadratic time for lists."""
         if len(partials) == 1:
             return partials[0]
         middle = len(partials) // 2
         return self.combined(self._all_combined(partials[:middle]), self._all_combined(partials[middle:]))
 
-    def combined(self, partial: Any, later: Any) -> Any:
+    def combined(self, partial: Partial, later: Partial) -> Any:
         """Combine two partials of one key."""
         return partial + later if self.holds == 2 else self.join(partial, later)
 
-    def split(self, partial: Any) -> tuple[Any, Any]:
+    def split(self, partial: Partial) -> tuple[Any, Any]:
         """Return two smaller partials that combine to this one. The second is None if there are none."""
         return halves(partial) if self.holds == 2 else (partial, None)
 
-    def join_all(self, states: list[Any], partials: list[Any]) -> list[Any]:
+    def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[Any]:
         """Apply `join` to columns. A partial of None leaves its state unchanged."""
         join = self.join
         return [old if new is None else join(old, new) for old, new in zip(states, partials, strict=True)]
 
-    def merge(self, state: Any, later: Any) -> Any:
+    def merge(self, state: AggregateState, later: AggregateState) -> Any:
         """Combine the states of two sessions that have merged."""
         return self.join(state, later)
 
@@ -110,7 +111,7 @@ class Aggregate:
         """Whether the aggregate supports the updated rows of a table."""
         return type(self).remove is not Aggregate.remove
 
-    def remove(self, state: Any, partial: Any) -> Any:
+    def remove(self, state: AggregateState, partial: Partial) -> Any:
         """Return the state after retracting the old value of a table's row."""
         raise ConfigError(
             f"{self} is not supported on a table because it cannot retract updated rows; use "
@@ -120,11 +121,11 @@ class Aggregate:
             allowed="count, count_distinct, sum_, average, min_, max_, or reduce and aggregate_with with subtract",
         )
 
-    def result(self, state: Any) -> Any:
+    def result(self, state: AggregateState) -> Any:
         """Return the output value for a state."""
         return state
 
-    def results(self, states: list[Any]) -> list[Any]:
+    def results(self, states: list[AggregateState]) -> list[Any]:
         """Apply `result` to a column. None stays None."""
         if type(self).result is Aggregate.result:
             return states
@@ -132,7 +133,7 @@ class Aggregate:
         return [None if state is None else result(state) for state in states]
 
 
-def halves(partial: Any) -> tuple[Any, Any]:
+def halves(partial: Partial) -> tuple[Partial, Partial]:
     """Split a list or dict for `Aggregate.split`."""
     if len(partial) < 2:
         return partial, None

@@ -15,6 +15,7 @@ from streamlog.client.foreign_types import encode_hook
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.formats import Bytes, Format, json_column, numbers_format
+from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.functions import (
     _Average,
@@ -28,7 +29,7 @@ from streamlog.streams.steps.aggregates.functions import (
 )
 from streamlog.streams.steps.aggregates.members import Members, OfMembers
 
-Columns = list[list[Any]]
+Columns = list[list[Value]]
 _NAMES: Final = (
     *("count", "sum_", "min_", "max_", "average", "first", "last", "collect", "reduce", "aggregate_with"),
     "count_distinct",
@@ -140,7 +141,7 @@ class Aggregates:
 
     # -- partials ---------------------------------------------------------------------------------------------
 
-    def gathered(self, groups: list[int], count: int, columns: Sequence[Sequence[Any]]) -> Columns:
+    def gathered(self, groups: list[int], count: int, columns: Sequence[Sequence[Value]]) -> Columns:
         """Return the partials of `count` groups, given each row's group and the columns of arguments."""
         rest, partials = iter(columns), []
         for part in self.parts:
@@ -150,7 +151,7 @@ class Aggregates:
             partials.append(part.gather_all(groups, count, column))
         return partials
 
-    def each_alone(self, count: int, columns: Sequence[Sequence[Any]]) -> list[Any]:
+    def each_alone(self, count: int, columns: Sequence[Sequence[Value]]) -> list[Partial]:
         """Return the partial of each of `count` rows on its own, or None for a row that adds nothing."""
         if self.counts_only:
             return [1 if self.is_single else (1,) * len(self.parts)] * count
@@ -162,11 +163,11 @@ class Aggregates:
             part.combine_all(groups, count, column) for part, column in zip(self.parts, partials, strict=True)
         ]
 
-    def all_combined(self, partials: list[Any]) -> Any:
+    def all_combined(self, partials: list[Partial]) -> Partial:
         """Combine one or more partials of one key."""
         return self.as_rows(self.combined([0] * len(partials), 1, self.as_columns(partials)))[0]
 
-    def as_rows(self, partials: Columns) -> list[Any]:
+    def as_rows(self, partials: Columns) -> list[Partial]:
         """Return the partial of each group, or None if none of its aggregates has one."""
         if self.is_single:
             return partials[0]
@@ -175,7 +176,7 @@ class Aggregates:
             return [None if all(value is None for value in row) else row for row in rows]
         return rows
 
-    def as_columns(self, rows: list[Any]) -> Columns:
+    def as_columns(self, rows: list[AggregateState]) -> Columns:
         """Split states or partials into one column for each aggregate."""
         if self.is_single:
             return [rows]
@@ -191,7 +192,7 @@ class Aggregates:
         """Return the format of the states in the changelog. `json` is the untyped JSON format."""
         return numbers_format(json) if self._is_numeric else (self.state_format or json).exact
 
-    def encoded_results(self, states: list[Any]) -> Bytes | None:
+    def encoded_results(self, states: list[AggregateState]) -> Bytes | None:
         """Return states that are also results as JSON, or None if they must be encoded by the sink."""
         if not self.is_plain:
             return None
@@ -207,11 +208,11 @@ class Aggregates:
 
     def updated(
         self,
-        states: list[Any],
+        states: list[AggregateState],
         added: Columns,
         removed: Columns | None = None,
         members: Members | None = None,
-    ) -> list[Any]:
+    ) -> list[AggregateState]:
         """Return the next state of each group.
 
         Args:
@@ -237,7 +238,7 @@ class Aggregates:
         rows = zip(*columns, strict=True)
         return list(rows if self._is_numeric else map(list, rows))
 
-    def join_one(self, state: Any, partial: Any) -> Any:
+    def join_one(self, state: AggregateState, partial: Partial) -> AggregateState:
         """Return the state after a partial, which is not None."""
         if self._one is not None:
             return self._one.join(state, partial)
@@ -249,7 +250,7 @@ class Aggregates:
             ]
         )
 
-    def merge(self, state: Any, later: Any) -> Any:
+    def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
         """Combine two states."""
         if self._one is not None:
             return self._one.merge(state, later)
@@ -258,7 +259,7 @@ class Aggregates:
             for part, old, new in zip(self.parts, state, later, strict=True)
         )
 
-    def results(self, states: list[Any]) -> list[Any]:
+    def results(self, states: list[AggregateState]) -> list[Value]:
         """Return the output value for each state. None stays None."""
         if self._emits_states:
             return states
@@ -276,7 +277,7 @@ class Aggregates:
             ]
         return self._to_dicts(rows)
 
-    def result_columns(self, states: list[Any]) -> Columns:
+    def result_columns(self, states: list[AggregateState]) -> Columns:
         """Return the results of each aggregate. A state of None is treated like one without values."""
         columns = [
             part.results(column) for part, column in zip(self.parts, self.as_columns(states), strict=True)
@@ -289,7 +290,7 @@ class Aggregates:
         ]
 
 
-def _dict_maker(names: Sequence[str]) -> Callable[[list[Any]], list[Any]]:
+def _dict_maker(names: Sequence[str]) -> ComputeColumn:
     """Compile a loop that converts rows to dicts. It is three times as fast as calling `zip` for each row."""
     if not names:
         return list

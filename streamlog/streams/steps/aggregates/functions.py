@@ -18,12 +18,13 @@ from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, fold_group
 from streamlog.streams.rows.number_column import NumberColumn
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.type_tags import copied
+from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
 from streamlog.streams.steps.aggregates.identity import identity
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 
 
-def _same_types(first: Any, other: Any) -> tuple[Any, Any]:
+def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
     """Convert a string to the type of the other value, if earlier releases stored that type as a string."""
     if type(first) is str and isinstance(other, (Decimal, date, time, timedelta, UUID)):
         return msgspec.convert(first, type(other)), other
@@ -32,7 +33,7 @@ def _same_types(first: Any, other: Any) -> tuple[Any, Any]:
     return first, other
 
 
-def _plus(first: Any, other: Any) -> Any:
+def _plus(first: Value, other: Value) -> Value:
     try:
         return first + other
     except TypeError:
@@ -44,19 +45,19 @@ class _Count(Aggregate):
     name = "count"
     commutes = True
 
-    def gather(self, values: list[Any]) -> int:
+    def gather(self, values: list[Value]) -> int:
         return len(values)
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         return fold_groups(COUNT, groups, count, column)
 
-    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
             return fold_groups(SUM, groups, count, partials)
         except TypeError:  # `join` converts Decimals from earlier releases
             return super().combine_all(groups, count, partials)
 
-    def join_all(self, states: list[Any], partials: list[Any]) -> list[Any]:
+    def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
         if states.count(None) == len(states):  # a new window
             return partials
         try:
@@ -67,10 +68,10 @@ class _Count(Aggregate):
         except TypeError:  # `join` converts Decimals from earlier releases
             return super().join_all(states, partials)
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial if state is None else _plus(state, partial)
 
-    def remove(self, state: Any, partial: Any) -> Any:
+    def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
         state, partial = _same_types(state or 0, partial)
         return state - partial
 
@@ -79,13 +80,13 @@ class _Sum(_Count):
     name = "sum_"
     column = NumberColumn
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[Value]) -> Partial:
         return sum(values)
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         return fold_groups(SUM, groups, count, column)
 
-    def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Any]) -> None:
+    def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Value]) -> None:
         get = partials.get
         for key, value in zip(keys, column, strict=True):
             if value is not None:
@@ -97,16 +98,16 @@ class _Min(Aggregate):
     holds = 1
     commutes = True
     operation = MIN
-    choose: Callable[..., Any] = staticmethod(min)
+    choose: Callable[..., Value] = staticmethod(min)
     """The function that selects the value to keep."""
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[Value]) -> Partial:
         return self.choose(values)
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         return fold_groups(self.operation, groups, count, column)
 
-    def combine_all(self, groups: list[int], count: int, partials: Sequence[Any]) -> list[Any]:
+    def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
             return self.gather_all(groups, count, partials)
         except TypeError:  # `join` converts values from earlier releases
@@ -118,7 +119,7 @@ class _Min(Aggregate):
         ordered: Callable[[Any], Iterator[Any]] = iter if self.operation == MIN else reversed
         return OfSorted(self, lambda values: next(ordered(values)))
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         try:
             return partial if state is None else self.choose(state, partial)
         except TypeError:
@@ -136,10 +137,10 @@ class _Average(Aggregate):
     commutes = True
     column = NumberColumn
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[Value]) -> list[Any]:
         return [sum(values), len(values)]
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         sums, counts = fold_groups(SUM, groups, count, column), fold_groups(COUNT, groups, count, column)
         return [None if size is None else [total, size] for total, size in zip(sums, counts, strict=True)]
 
@@ -151,7 +152,7 @@ class _Average(Aggregate):
         total, removed = _same_types(state[0], partial[0])
         return [total - removed, state[1] - partial[1]]
 
-    def result(self, state: list[Any]) -> Any:
+    def result(self, state: list[Any]) -> Value:
         total = Decimal(state[0]) if type(state[0]) is str else state[0]  # see `_same_types`
         return total / state[1] if state[1] else None
 
@@ -164,16 +165,16 @@ class _CountDistinct(Aggregate):
     holds = 2
     commutes = True
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[Value]) -> list[Value]:
         return list(dict(zip(map(identity, values), values, strict=True)).values())
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[Value] | None, partial: list[Value]) -> list[Value]:
         return self.gather([*(state or ()), *partial])
 
     def with_members(self, is_table: bool) -> Aggregate:
         return RetractableDistinctCount(self) if is_table else DistinctCount(self)
 
-    def result(self, state: list[Any]) -> int:
+    def result(self, state: list[Value]) -> int:
         return len(state)
 
 
@@ -181,10 +182,10 @@ class _First(Aggregate):
     name = "first"
     holds = 1
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[Value]) -> Partial:
         return values[0]
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial if state is None else state
 
 
@@ -192,10 +193,10 @@ class _Last(Aggregate):
     name = "last"
     holds = 1
 
-    def gather(self, values: list[Any]) -> Any:
+    def gather(self, values: list[Value]) -> Partial:
         return values[-1]
 
-    def join(self, state: Any, partial: Any) -> Any:
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
         return partial
 
 
@@ -207,10 +208,10 @@ class _Collect(Aggregate):
         super().__init__(argument)
         self._limit = limit
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[Value]) -> list[Value]:
         return values
 
-    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+    def join(self, state: list[Value] | None, partial: list[Value]) -> list[Value]:
         joined = partial if state is None else state + partial
         return joined if self._limit is None else joined[: self._limit]
 
@@ -241,29 +242,29 @@ class _Reduce(Aggregate):
     def __repr__(self) -> str:
         return self._description
 
-    def gather(self, values: list[Any]) -> list[Any]:
+    def gather(self, values: list[Value]) -> list[Value]:
         return values
 
-    def join(self, state: Any, partial: list[Any]) -> Any:
+    def join(self, state: AggregateState, partial: list[Value]) -> AggregateState:
         if state is None and self._initial is None:
             state, partial = partial[0], partial[1:]
         elif state is None:
             state = self._initial()  # type: ignore[misc]
         return self._checked(fold(self._add, partial, copied(state)))
 
-    def merge(self, state: Any, later: Any) -> Any:
+    def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
         return self._checked((self._merge or self._add)(copied(state), copied(later)))
 
     @property
     def can_retract(self) -> bool:
         return self._subtract is not None
 
-    def remove(self, state: Any, partial: list[Any]) -> Any:
+    def remove(self, state: AggregateState, partial: list[Value]) -> AggregateState:
         if self._subtract is None:
             return super().remove(state, partial)
         return self._checked(fold(self._subtract, partial, copied(state)))
 
-    def _checked(self, state: Any) -> Any:
+    def _checked(self, state: AggregateState) -> AggregateState:
         if state is None:
             raise TypeError(
                 f"{self} returned None; it must return the next state, even if it changes the old one"
@@ -274,7 +275,7 @@ class _Reduce(Aggregate):
 class _Fold(_Reduce):
     name = "aggregate_with"
 
-    def merge(self, state: Any, later: Any) -> Any:
+    def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
         if self._merge is None:
             raise ConfigError(
                 f"{self} needs merge=... in session and sliding windows: a function that combines two states",

@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog._native import speedups
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.group_reduce import LISTS, fold_groups
+from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.identity import Identify, identity
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues
@@ -69,8 +70,8 @@ class Members:
                 yield key[: colon + 1 + int(key[len(head) : colon])], key, member
 
     def net_changes(
-        self, section: int, added: list[Any], removed: list[Any] | None, identify: Identify
-    ) -> Iterator[tuple[bytes, int, Any, int]]:
+        self, section: int, added: list[Partial], removed: list[Partial] | None, identify: Identify
+    ) -> Iterator[tuple[bytes, int, Value, int]]:
         """Yield the key, group and value of each member whose number of rows changes, and that change."""
         changes: dict[bytes, list[Any]] = {}
         prefixes = self.prefixes(section)
@@ -81,7 +82,7 @@ class Members:
                     changes.setdefault(key, [group, value, 0])[2] += sign
         return ((key, group, value, change) for key, (group, value, change) in changes.items() if change)
 
-    def mark(self, position: int, lists: list[Any], identify: Identify) -> list[int]:
+    def mark(self, position: int, lists: list[Partial], identify: Identify) -> list[int]:
         """Set an aggregate's bit for each group's values, and return how many were new in each group."""
         section, shift = divmod(position, _SECTION_BITS)
         prefixes, bit, changed, entries = self.prefixes(section), 1 << shift, self.changed, self.entries
@@ -110,7 +111,7 @@ def _head(section: int) -> bytes:
     return b"%b%d:" % (MEMBER_MARK, section)
 
 
-def _shortened(identify: Identify, value: Any) -> bytes:
+def _shortened(identify: Identify, value: Value) -> bytes:
     found = identify(value)
     if len(found) <= IDENTITY_BYTES_MAX:
         return found
@@ -133,12 +134,17 @@ class OfMembers(Aggregate):
     def can_retract(self) -> bool:
         return True
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         return fold_groups(LISTS, groups, count, column)
 
     def updated(
-        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
-    ) -> list[Any]:
+        self,
+        members: Members,
+        position: int,
+        states: list[AggregateState],
+        added: list[Partial],
+        removed: list[Partial] | None,
+    ) -> list[AggregateState]:
         """Apply each group's added and retracted values to its members, and return the next states.
 
         `position` is that of the aggregate in its step.
@@ -153,7 +159,7 @@ class DistinctCount(OfMembers):
         super().__init__(of)
         self._identify = identify
 
-    def gather_all(self, groups: list[int], count: int, column: Sequence[Any]) -> list[Any]:
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
         lists = super().gather_all(groups, count, column)
         try:
             return [
@@ -164,8 +170,13 @@ class DistinctCount(OfMembers):
             return lists
 
     def updated(
-        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
-    ) -> list[Any]:
+        self,
+        members: Members,
+        position: int,
+        states: list[AggregateState],
+        added: list[Partial],
+        removed: list[Partial] | None,
+    ) -> list[AggregateState]:
         if list in types_in(states):
             pairs = zip(states, added, strict=True)
             added = [[*state, *(new or ())] if type(state) is list else new for state, new in pairs]
@@ -173,10 +184,10 @@ class DistinctCount(OfMembers):
         counts = members.mark(position, added, self._identify)
         return [state + new if state else new or None for state, new in zip(states, counts, strict=True)]
 
-    def result(self, state: Any) -> Any:
+    def result(self, state: AggregateState) -> Value:
         return len(state) if type(state) is list else state
 
-    def results(self, states: list[Any]) -> list[Any]:
+    def results(self, states: list[AggregateState]) -> list[Value]:
         return super().results(states) if list in types_in(states) else states
 
 
@@ -188,8 +199,13 @@ class RetractableDistinctCount(OfMembers):
         self._identify = identify
 
     def updated(
-        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
-    ) -> list[Any]:
+        self,
+        members: Members,
+        position: int,
+        states: list[AggregateState],
+        added: list[Partial],
+        removed: list[Partial] | None,
+    ) -> list[AggregateState]:
         states = states.copy()
         for key, group, _, change in members.net_changes(position, added, removed, self._identify):
             before = members.entries.get(key) or 0
@@ -209,8 +225,8 @@ class OfSorted(OfMembers):
     def __init__(
         self,
         of: Aggregate,
-        read: Callable[[SortedValues], Any],
-        order: Callable[[Any], Any] | None = None,
+        read: Callable[[SortedValues], Value],
+        order: Callable[[Value], Value] | None = None,
     ) -> None:
         """Define the aggregate.
 
@@ -223,8 +239,13 @@ class OfSorted(OfMembers):
         self._read, self._order = read, order
 
     def updated(
-        self, members: Members, position: int, states: list[Any], added: list[Any], removed: list[Any] | None
-    ) -> list[Any]:
+        self,
+        members: Members,
+        position: int,
+        states: list[AggregateState],
+        added: list[Partial],
+        removed: list[Partial] | None,
+    ) -> list[AggregateState]:
         index, prefixes = self._index(members, position), members.prefixes(position)
         changed: dict[int, SortedValues] = {}
         for key, group, given, change in members.net_changes(position, added, removed, identity):
@@ -245,7 +266,7 @@ class OfSorted(OfMembers):
                 del index[prefixes[group]]
         return states
 
-    def _rank(self, key: bytes, value: Any) -> Rank:
+    def _rank(self, key: bytes, value: Value) -> Rank:
         """Return a sort key that differs for different values."""
         by = value if self._order is None else self._order(value)
         return (True, 0, key) if by != by else (False, by, key)

@@ -8,6 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.streams.rows.formats import Format, Tagged, format_of
+from streamlog.streams.rows.typedefs import Partial
 from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 
 PARTIAL_BYTES_MAX: Final = 64 * 1024
@@ -27,7 +28,7 @@ class PartialCodec:
         """Return whether MessagePack preserves these partials as they are, so that they need no packing."""
         return not self._aggregates.sent_typed and not isinstance(self._msgpack.encode([partials]), Tagged)
 
-    def packed(self, partial: Any) -> Any:
+    def packed(self, partial: Partial) -> Any:
         """Return a partial in a form that MessagePack preserves, or raise SerializationError."""
         if partial is None or type(partial) is float or (type(partial) is int and partial.bit_length() < 64):
             return partial
@@ -36,7 +37,7 @@ class PartialCodec:
         data = self._msgpack.encode_one(partial if self._aggregates.is_single else list(partial)) or b""
         return msgspec.msgpack.Ext(_TAGGED_CODE, data) if data.startswith(b"\xc1") else msgspec.Raw(data)
 
-    def pieces(self, partial: Any) -> list[Any]:
+    def pieces(self, partial: Partial) -> list[Any]:
         """Pack a partial, splitting it into several if it is too large for one record."""
         packed, parts = self.packed(partial), self._aggregates.parts
         data: Any = packed.data if type(packed) is msgspec.msgpack.Ext else packed
@@ -53,7 +54,7 @@ class PartialCodec:
             back = None if all(value is None for value in back) else back
         return [packed] if back is None else self.pieces(front) + self.pieces(back)
 
-    def unpacked(self, partial: Any) -> Any:
+    def unpacked(self, partial: Any) -> Partial:
         """Return the partial for a result of `packed` that has been through MessagePack."""
         if type(partial) is msgspec.msgpack.Ext and partial.code == _TAGGED_CODE:
             partial = self._msgpack.decode_one(bytes(partial.data))

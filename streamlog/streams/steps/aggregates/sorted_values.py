@@ -8,6 +8,8 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, Final
 
+from streamlog.streams.rows.typedefs import Value
+
 BLOCK_ITEMS: Final = 512
 Rank = tuple[Any, ...]
 """A sort key. Items with equal ranks are interchangeable."""
@@ -23,7 +25,7 @@ class SortedValues:
 
     __slots__ = ("_blocks", "_count")
 
-    def __init__(self, pairs: Iterable[tuple[Rank, Any]] = ()) -> None:
+    def __init__(self, pairs: Iterable[tuple[Rank, Value]] = ()) -> None:
         items = [(*rank, value) for rank, value in sorted(pairs, key=itemgetter(0))]
         self._blocks = [items[start : start + BLOCK_ITEMS] for start in range(0, len(items), BLOCK_ITEMS)]
         self._count = len(items)
@@ -31,13 +33,13 @@ class SortedValues:
     def __len__(self) -> int:
         return self._count
 
-    def __iter__(self) -> Iterator[Any]:
+    def __iter__(self) -> Iterator[Value]:
         return map(_last, chain.from_iterable(self._blocks))
 
-    def __reversed__(self) -> Iterator[Any]:
+    def __reversed__(self) -> Iterator[Value]:
         return map(_last, chain.from_iterable(map(reversed, reversed(self._blocks))))
 
-    def __getitem__(self, index: int) -> Any:
+    def __getitem__(self, index: int) -> Value:
         """Return the value at a position, which must not be negative."""
         for block in self._blocks:
             if index < len(block):
@@ -45,7 +47,7 @@ class SortedValues:
             index -= len(block)
         raise IndexError("position out of range")
 
-    def add(self, rank: Rank, value: Any) -> None:
+    def add(self, rank: Rank, value: Value) -> None:
         """Add a value."""
         blocks = self._blocks
         if not blocks:

@@ -7,15 +7,15 @@ from collections.abc import Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.sessions import KeyWindows
 from streamlog.streams.tasks.store import WINDOW_MARK
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.batch import RowBatch
-    from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
-Version = tuple[int, Any, Any, int]
+Version = tuple[int, Value, Value, int]
 """A change of a row: its position in the batch, the old value, the new value and the timestamp."""
 _position: Final = itemgetter(0)
 
@@ -27,7 +27,7 @@ class AsOf:
     in the batch. A lookup sees the changes up to and including its position.
     """
 
-    def __init__(self, table: Table[Any, Any], task: Task, with_timestamps: bool = False) -> None:
+    def __init__(self, table: AnyTable, task: Task, with_timestamps: bool = False) -> None:
         """Open the table's store. `with_timestamps` must be true if `timestamps` will be called."""
         spec = table.node.store
         assert spec is not None
@@ -38,7 +38,9 @@ class AsOf:
         if with_timestamps and self._windows is None:
             self._store.keep_timestamps()
 
-    def values(self, keys: list[Any], order: Sequence[int], changes: RowBatch | None) -> list[Any]:
+    def values(
+        self, keys: Sequence[bytes | None], order: Sequence[int], changes: RowBatch | None
+    ) -> list[Value]:
         """Return the value of each key, or None if the table had no such row."""
         found: list[Any]
         if self._windows is None:
@@ -57,7 +59,9 @@ class AsOf:
                 found[index] = versions[seen - 1][2] if seen else versions[0][1]
         return found
 
-    def timestamps(self, keys: list[Any], order: Sequence[int], changes: RowBatch | None) -> list[int]:
+    def timestamps(
+        self, keys: Sequence[bytes | None], order: Sequence[int], changes: RowBatch | None
+    ) -> list[int]:
         """Return the timestamp of each key's row. It is meaningless if the table had no such row."""
         by_key = self._versions_by_key(changes) if changes else {}
         found = []

@@ -14,7 +14,9 @@ from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import Node
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.steps.group_rows import Changes, GroupInput, GroupRow, GroupRowsStep
 from streamlog.streams.steps.joins.table_join import ValueJoiner
 from streamlog.streams.steps.key_by import composite_key
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
 
 PAIRS_MAX: Final = 10_000
 """The number of pairs whose condition is tested at a time."""
-Pair = tuple[Any, Any]
+Pair = tuple[Value, Value]
 """The left and the right row of a result. One of them is None for an unmatched row."""
 
 
@@ -46,7 +48,7 @@ class ChangesJoin(GroupRowsStep):
         self._results: dict[bytes, list[Pair | None]] = {}
         """The rows of each changed result, before and after the batch."""
 
-    def apply(self, *inputs: Any) -> Updates:
+    def apply(self, *inputs: RowBatch | None) -> Updates:
         for side, rows in enumerate(inputs):
             if rows is not None:
                 changes, recounted = self.changes(side, rows), Changes()

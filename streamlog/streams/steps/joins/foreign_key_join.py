@@ -33,6 +33,7 @@ from streamlog.streams.rows.topology import (
     StoreSpec,
     plain_name,
 )
+from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.joins.as_of import AsOf
 from streamlog.streams.steps.joins.table_join import SIDES, Joiner, checked_joiner
@@ -40,24 +41,23 @@ from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
-    from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
-Output = list[tuple["bytes | None", Any, int, int]]
+Output = list[tuple["bytes | None", Value, int, int]]
 """The key, value, timestamp and position in the batch of each row."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
 
 
 def join_foreign(
-    left: Table[Any, Any],
+    left: AnyTable,
     word: str,
-    right: Table[Any, Any],
+    right: AnyTable,
     function: object,
     on: object,
     value: object,
     store: str | None = None,
-) -> Table[Any, Any]:
+) -> AnyTable:
     """Add a foreign-key `join` or `left_join` to the topology.
 
     `word` is the method's name, and `store` is the prefix for the names of the join's stores and topics.
@@ -138,7 +138,7 @@ class SubscriptionSender:
         self._versions.put(None, list(versions), list(versions.values()), max(rows.timestamps))
         return _rows(output)
 
-    def _foreign_keys(self, rows: RowBatch, values: list[Any]) -> list[bytes | None]:
+    def _foreign_keys(self, rows: RowBatch, values: list[Value]) -> list[bytes | None]:
         """Return the encoded foreign key of each value, or None if it has none or was skipped."""
         indexes: list[Any] = list(range(len(values)))  # used as keys, to identify the rows that remain
         present = RowBatch(indexes, values, None, rows.timestamps, rows.order).where(
@@ -222,13 +222,15 @@ class SubscriptionJoin:
                 timestamp = max(timestamp, *self._right.timestamps([foreign_key], [position], changes))
             self._respond(key, version, left, right, timestamp, position)
 
-    def _on_right_change(self, foreign_key: bytes, right: Any, timestamp: int, position: int) -> None:
+    def _on_right_change(self, foreign_key: bytes, right: Value, timestamp: int, position: int) -> None:
         for stored_key in self._subscribers.get(foreign_key, ()):
             version, encoded, *left_ms = self._changed.get(stored_key) or self._store.entries.get(stored_key)
             (left,) = self._format.decode([encoded])
             self._respond(_decode(stored_key)[1], version, left, right, max([timestamp, *left_ms]), position)
 
-    def _respond(self, key: Any, version: int, left: Any, right: Any, timestamp: int, position: int) -> None:
+    def _respond(
+        self, key: Any, version: int, left: Value, right: Value, timestamp: int, position: int
+    ) -> None:
         result = None
         if left is not None and (right is not None or not self._needs_right):
             try:

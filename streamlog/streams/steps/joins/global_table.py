@@ -14,6 +14,7 @@ from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
+from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
 from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner, joined
 from streamlog.streams.tasks.restoration import take_rows
@@ -21,9 +22,9 @@ from streamlog.streams.tasks.store import Store
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.streams.program import Program
     from streamlog.streams.rows.error_policy import Faults
-    from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
 
 
@@ -47,7 +48,7 @@ class GlobalTables:
         self._faults = faults
         self.stores = {table.topic: Store(table.spec.name, table.spec.format) for table in tables}
         self._fields = {field for table in tables for field in table.spec.format.fields}
-        self._reader: Any = None
+        self._reader: Consumer | None = None
         if tables:
             self._reader = cluster.consumer(isolation_level="read_committed", enable_auto_commit=False)
             places = [
@@ -80,13 +81,13 @@ class GlobalTables:
 
 
 def join_global(
-    stream: Stream[Any, Any],
+    stream: AnyStream,
     word: str,
     table: GlobalTable,
     function: object,
     value: object,
     key: Selector | None,
-) -> Stream[Any, Any]:
+) -> AnyStream:
     """Build `stream.join(global_table, function, key=...)` or the corresponding `left_join`."""
     joiner = checked_joiner(function, word)
     needs_table = SIDES[word][1]

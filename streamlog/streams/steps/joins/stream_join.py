@@ -28,9 +28,11 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
+from streamlog.record import Headers
 from streamlog.streams.rows.batch import RowBatch, has_none, joined
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.rows.typedefs import AnyStream, Value
 from streamlog.streams.steps.joins.candidates import CandidateRule, join_candidates
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_condition, checked_joiner
 from streamlog.streams.steps.keyed_state import Lifetime
@@ -40,7 +42,6 @@ from streamlog.streams.tasks.join_buffer import BufferedRecord, JoinBuffer, Unma
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
-    from streamlog.streams.stream import Stream
     from streamlog.streams.tasks.task import Task
 
 CHUNK_RECORDS: Final = 1_000
@@ -48,7 +49,7 @@ PAIRS_MAX: Final = 2_000
 """The number of candidate pairs whose condition is tested at a time."""
 Added = tuple[int, list[bytes], list[BufferedRecord], list[int]]
 """The arguments of `JoinBuffer.keep`."""
-Result = tuple[Any, Any, Any, int, int, Any]
+Result = tuple[bytes | None, Value, Value, int, int, Headers]
 """The key, left value, right value, timestamp, position in the batch and headers of a result."""
 
 
@@ -90,8 +91,8 @@ class JoinedPairs(NamedTuple):
     indexes: list[int]
     """The record of the batch that produced each result."""
     others: list[BufferedRecord]
-    lefts: list[Any]
-    rights: list[Any]
+    lefts: list[Value]
+    rights: list[Value]
 
 
 class StreamJoin:
@@ -350,9 +351,9 @@ def add_join(
 
 
 def join_streams(
-    left: Stream[Any, Any],
+    left: AnyStream,
     word: str,
-    right: Stream[Any, Any],
+    right: AnyStream,
     function: object,
     value: object,
     within: object,
@@ -362,7 +363,7 @@ def join_streams(
     store: str | None,
     *,
     where: object,
-) -> Stream[Any, Any]:
+) -> AnyStream:
     """Add a `join`, `left_join` or `outer_join` of two streams to the topology, as `word` specifies."""
     joiner = ValueJoiner(checked_joiner(function, word))
     condition = checked_condition(where)
@@ -424,5 +425,5 @@ def _span_ms(word: str, within: object, before: object, after: object) -> tuple[
     )
 
 
-def _default_name(left: Stream[Any, Any], word: str, right: Stream[Any, Any]) -> str:
+def _default_name(left: AnyStream, word: str, right: AnyStream) -> str:
     return plain_name(f"{left.node.meaning}-{word}-{right.node.meaning}")

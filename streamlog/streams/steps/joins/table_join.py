@@ -24,17 +24,16 @@ from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
+from streamlog.streams.rows.typedefs import AnyStream, AnyTable, Value
 from streamlog.streams.steps.evaluation import filled, kept
 from streamlog.streams.steps.joins.as_of import AsOf
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
 
 if TYPE_CHECKING:
-    from streamlog.streams.stream import Stream
-    from streamlog.streams.table import Table
     from streamlog.streams.tasks.task import Task
 
-Joiner = Callable[[Any, Any], Any]
+Joiner = Callable[[Value, Value], Value]
 KeyTest = Callable[[bytes], bool]
 
 _UNMATCHED_RIGHT: Final = b"\xff"
@@ -43,7 +42,7 @@ SIDES: Final = {"join": (True, True), "left_join": (True, False), "outer_join": 
 """For each kind of join, whether a result requires a left value and whether it requires a right value."""
 
 
-def pair(left: Any, right: Any) -> tuple[Any, Any]:
+def pair(left: Value, right: Value) -> tuple[Value, Value]:
     """Return both values. This is the default joiner."""
     return left, right
 
@@ -71,7 +70,7 @@ class ValueJoiner:
     """A function of a left and a right value that is applied to whole columns of pairs."""
 
     def __init__(
-        self, function: Joiner, loop: Callable[[list[Any], list[Any]], list[Any]] | None = None
+        self, function: Joiner, loop: Callable[[list[Value], list[Value]], list[Value]] | None = None
     ) -> None:
         """Wrap a function. `loop` does the same for two columns, faster, and is safe to evaluate twice."""
         self._function, self._loop = function, loop
@@ -79,13 +78,13 @@ class ValueJoiner:
     def __repr__(self) -> str:
         return str(getattr(self._function, "__name__", self._function))
 
-    def of(self, lefts: list[Any], rights: list[Any]) -> list[Any]:
+    def of(self, lefts: list[Value], rights: list[Value]) -> list[Value]:
         """Return the result for each pair. Exceptions propagate."""
         return list(map(self._function, lefts, rights)) if self._loop is None else self._loop(lefts, rights)
 
     def results(
-        self, task: Task, rows: RowBatch, others: list[Any], step: object
-    ) -> tuple[list[Any], set[int]]:
+        self, task: Task, rows: RowBatch, others: list[Value], step: object
+    ) -> tuple[list[Value], set[int]]:
         """Return the result for each row and its right value, and the indexes of those that were skipped."""
         failed: set[int] = set()
         if self._loop is not None:
@@ -97,7 +96,7 @@ class ValueJoiner:
 
         return filled(task, fill, zip(rows.shown, others, strict=True), rows, step, failed), failed
 
-    def applied(self, task: Task, rows: RowBatch, others: list[Any], step: object) -> RowBatch:
+    def applied(self, task: Task, rows: RowBatch, others: list[Value], step: object) -> RowBatch:
         """Return the rows with each value replaced by its result, except the skipped ones."""
         results, failed = self.results(task, rows, others, step)
         (results,), rows = kept([results], rows, failed)
@@ -120,19 +119,19 @@ def checked_condition(where: object) -> ValueJoiner | None:
     return ValueJoiner(blocking(where))
 
 
-def joined(task: Task, joiner: Joiner, rows: RowBatch, others: list[Any], step: object) -> RowBatch:
+def joined(task: Task, joiner: Joiner, rows: RowBatch, others: list[Value], step: object) -> RowBatch:
     """Return the rows with each value replaced by `joiner(value, other)`, except the skipped ones."""
     return ValueJoiner(joiner).applied(task, rows, others, step)
 
 
 def join_table(
-    stream: Stream[Any, Any],
+    stream: AnyStream,
     word: str,
-    table: Table[Any, Any],
+    table: AnyTable,
     joiner: ValueJoiner,
     value: object,
     condition: ValueJoiner | None = None,
-) -> Stream[Any, Any]:
+) -> AnyStream:
     """Add a `join` or `left_join` of a stream and a table to the topology, as `word` specifies."""
     needs_table = SIDES[word][1]
     stream, table = settled(stream), materialized(table)
@@ -173,8 +172,8 @@ def join_table(
 
 
 def _satisfying(
-    task: Task, condition: ValueJoiner, rows: RowBatch, others: list[Any], step: object
-) -> list[Any]:
+    task: Task, condition: ValueJoiner, rows: RowBatch, others: list[Value], step: object
+) -> list[Value]:
     """Replace the table's rows that do not satisfy a condition with None."""
     is_found = [other is not None for other in others]
     results = iter(condition.results(task, rows.where(is_found), list(compress(others, is_found)), step)[0])
@@ -238,7 +237,7 @@ class TableJoin:
                 updates.append((key, after, updated_ms, position, before, headers))
         return updates
 
-    def _row(self, own: Any, other: Any, side: int) -> Any:
+    def _row(self, own: Value, other: Value, side: int) -> Value:
         """Return the joined value of two rows, or None if the join has no row for them."""
         left, right = (other, own) if side else (own, other)
         if left is None and (self._needs[0] or right is None):
@@ -249,13 +248,13 @@ class TableJoin:
 
 
 def join_tables(
-    left: Table[Any, Any],
+    left: AnyTable,
     word: str,
-    right: Table[Any, Any],
+    right: AnyTable,
     function: object,
     value: object,
     never_matches: KeyTest | None = None,
-) -> Table[Any, Any]:
+) -> AnyTable:
     """Add a `join`, `left_join` or `outer_join` of two tables to the topology, as `word` specifies.
 
     Rows whose key satisfies `never_matches`, such as SQL's NULL, are unmatched even if both tables have that key.

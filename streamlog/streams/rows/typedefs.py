@@ -1,0 +1,48 @@
+"""Type aliases for the data that the modules of `streams` pass to each other.
+
+Public signatures use `Any` itself for values that reach a user's code. If such a value is passed to an
+overloaded function, mypy selects the first overload for an alias of `Any`, and may then reject a valid program.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+if TYPE_CHECKING:
+    from streamlog.record import Record
+    from streamlog.streams.stream import Stream
+    from streamlog.streams.table import Table
+    from streamlog.streams.tasks.join_buffer import JoinBuffer
+    from streamlog.streams.tasks.key_window_store import KeyWindowStore
+    from streamlog.streams.tasks.store import Store
+
+Value: TypeAlias = Any
+"""A user's value: a decoded record key or value, a row of a table, or the result of a user's function."""
+
+AggregateState: TypeAlias = Any
+"""The value that an aggregate stores for one key. Each aggregate chooses its own type."""
+
+Partial: TypeAlias = AggregateState
+"""The part of an aggregate's state that comes from some values of one key, before it is joined to the rest."""
+
+Key: TypeAlias = Hashable
+"""The key of a group in memory, such as a serialized record key, a number or a tuple of values."""
+
+ComputeColumn: TypeAlias = Callable[[list[Value]], list[Value]]
+"""A function that takes a column of values and returns one result for each."""
+
+OnError: TypeAlias = "str | Callable[[Record, Exception], object]"
+"""An error policy: `"raise"`, `"skip"`, or a function that takes the failed record and the exception."""
+
+AnyStream: TypeAlias = "Stream[Value, Value]"
+"""A stream with keys and values of any type."""
+
+AnyTable: TypeAlias = "Table[Value, Value]"
+"""A table with keys and values of any type."""
+
+StreamOrTable: TypeAlias = "AnyStream | AnyTable"
+"""The input of a step that accepts both a stream and a table."""
+
+AnyStore: TypeAlias = "Store | KeyWindowStore | JoinBuffer"
+"""A state store of any kind, for one partition."""
