@@ -34,6 +34,7 @@ KAFKA_DEFAULTS: dict[str, object] = {
     "batch_size": 16_384,
     "partitioner": "murmur2",
     "auto_create_topics": True,
+    "offsets_retention_minutes": 10_080,
     "group_initial_rebalance_delay_ms": 3_000,
     "replica_high_watermark_checkpoint_interval_ms": 5_000,
 }

@@ -1,44 +1,29 @@
 """The asyncio consumer group: members, lag, offsets, resets, and `run` with coroutine handlers.
 
-Each worker of `run` is a task with its own group member. It handles the records of one poll in order, commits
-the finished ones and polls again. Processing is at-least-once and ordered within each partition.
+Each worker of `run` is a task with its own group member, which runs the loop of `client.groups.worker`.
 
 Invariants:
- 1. The committed offset never moves past a record whose handler did not finish or that cannot be
-    deserialized, unless `on_error` skips it or its dead letter has been written.
- 2. When one worker fails, all workers stop after their current record and commit their finished work. The
+ 1. When one worker fails, all workers stop after their current record and commit their finished work. The
     first error is then raised.
- 3. Cancelling `run` cancels the handlers, commits the finished work and leaves the group.
+ 2. Cancelling `run` cancels the handlers, commits the finished work and leaves the group.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
 from streamlog.client.groups.consumer_group import clock_of, prepare_outputs
-from streamlog.client.groups.error_policy import BACKOFF, SLICE_MS, ErrorPolicy
-from streamlog.client.groups.handling import (
-    StoppedDuringBackoff,
-    check_run,
-    first_offsets,
-    log_unavailable_registry,
-    poll_interval_error,
-    undeserializable_record,
-)
-from streamlog.client.recording import HandlerRecorder
+from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
+from streamlog.client.groups.worker import Run, Worker
 from streamlog.client.report import Report
 from streamlog.config import ConsumerConfig
 from streamlog.errors import (
-    CommitFailedError,
-    DeserializationError,
     IllegalStateError,
-    SchemaRegistryUnavailableError,
-    UnknownTopicOrPartitionError,
 )
 from streamlog.record import Record, TopicPartition
 
@@ -225,7 +210,7 @@ class ConsumerGroup:
                 `(record, exception)`, and the record is skipped unless it raises. A record that cannot be
                 deserialized is treated the same way, with its key and value as bytes.
             retries: How many more times to call the handler for a record after it raises an exception. The
-                worker waits meanwhile, so records stay in order.
+                later records of its partition wait meanwhile.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
                 It doubles with each retry, up to one minute.
             dead_letters: A topic for the records that still fail or cannot be deserialized, after which the
@@ -249,12 +234,11 @@ class ConsumerGroup:
             await cluster.consumer_group("billing", ["orders"]).run(handle, workers=4)
             ```
         """
-        check_run(handler, workers)
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
+        run = _Run(self.group_id, clock_of(self._blocking), handler, workers, policy)
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
-        recorder = HandlerRecorder(self.group_id, clock_of(self._blocking))
-        self._run = run = _Run(self.group_id, handler, policy, recorder, self._workers)
+        self._run = run
         try:
             if dead_letters is not None:
                 run.letters = await self._workers.call(prepare_outputs, self._blocking, None, dead_letters)
@@ -262,13 +246,15 @@ class ConsumerGroup:
                 [
                     self.consumer(enable_auto_commit=False, stop_at_end=stop_at_end, **options)
                     for _ in range(workers)
-                ]
+                ],
+                self._workers,
             )
         finally:
             self._run = None
+            run.log.flush()
             if run.letters is not None:
                 await self._workers.call(run.letters.close)
-        return recorder.report()
+        return run.recorder.report()
 
     def stop(self) -> None:
         """Stop a running `run()` or `cluster.process()`.
@@ -280,29 +266,14 @@ class ConsumerGroup:
         self._blocking.stop()
 
 
-class _Run:
-    """The state of one call of `ConsumerGroup.run`."""
+class _Run(Run):
+    """One call of `ConsumerGroup.run`, with its workers."""
 
-    def __init__(
-        self,
-        group_id: str,
-        handler: Callable[[Record], Any],
-        policy: ErrorPolicy,
-        recorder: HandlerRecorder,
-        workers: Workers,
-    ) -> None:
-        self._group_id, self._recorder = group_id, recorder
-        self._now_us = recorder.clock.monotonic_us
-        self._members: list[Consumer] = []
-        self._handler = handler
-        self._policy, self._workers = policy, workers
-        self.letters: DeadLetters | None = None
-        self._stopping = False
-        self._expelled: set[Consumer] = set()
+    _members: Sequence[Consumer] = ()
 
-    async def run(self, members: list[Consumer]) -> None:
+    async def run(self, members: list[Consumer], threads: Workers) -> None:
         self._members = members
-        tasks = [asyncio.ensure_future(self._work(member)) for member in self._members]
+        tasks = [asyncio.ensure_future(self._work(member, threads)) for member in members]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
         except asyncio.CancelledError:
@@ -318,130 +289,53 @@ class _Run:
             raise errors[0]
 
     def stop(self) -> None:
-        self._stopping = True
+        self.is_stopping = True
         for member in self._members:
             member.wakeup()
 
-    async def _work(self, consumer: Consumer) -> None:
+    async def _work(self, member: Consumer, threads: Workers) -> None:
         try:
-            async with consumer:
-                await self._consume(consumer)
+            async with member:
+                if (failure := await _Worker(self, member, threads).work()) is not None:
+                    raise failure
         except BaseException:
             self.stop()
             raise
 
-    async def _consume(self, consumer: Consumer) -> None:
-        while True:
-            if self._stopping:
-                return
-            try:
-                records = await consumer.poll(POLL_SECONDS)
-            except DeserializationError as error:
-                await self._skip_undeserializable(consumer, error)
-                continue
-            except SchemaRegistryUnavailableError as error:
-                log_unavailable_registry(self._group_id, error)
-                await asyncio.sleep(SLICE_MS / 1000)
-                continue
-            if records:
-                await self._handle(consumer, records)
-                if consumer in self._expelled:
-                    self._expelled.discard(consumer)
-                    removal_error = poll_interval_error(calls_of(consumer).blocking, self._policy.on_error)
-                    if removal_error is not None:
-                        raise removal_error
-                continue
-            await self._commit(consumer)  # commit past transaction markers, so that the lag reaches zero
-            if await consumer.at_end():
-                return
 
-    async def _handle(self, consumer: Consumer, records: list[Record]) -> None:
-        """Handle one poll's records and commit the finished ones, even if the handler raises."""
-        finished: dict[TopicPartition, int] = {}
-        done, skipped, started_us = 0, 0, self._now_us()
+class _Worker(Worker):
+    """A worker whose calls do not block the event loop."""
+
+    awaited = (Awaitable,)
+
+    def __init__(self, run: Run, member: Consumer, threads: Workers) -> None:
+        super().__init__(run)
+        self._member, self._threads = member, threads
+        self._is_idle = False
+
+    async def _fetch(self, records_max: int | None) -> list[Record]:
         try:
-            for record in records:
-                if self._stopping:
-                    break
-                consumer.note_alive()  # restart the max_poll_interval_ms timer for each record
-                has_failed = False
-                try:
-                    await _maybe_await(self._handler(record))
-                except Exception as error:
-                    has_failed = True
-                    try:
-                        await self._retry(consumer, record, error)
-                    except StoppedDuringBackoff:
-                        break
-                    except Exception as final:
-                        await self._give_up(record, final)
-                        skipped += 1
-                finished[TopicPartition(record.topic, record.partition)] = record.offset + 1
-                done += 1
-                if not (has_failed and self._policy.ends_poll(self._now_us() - started_us)):
-                    continue
-                for partition, offset in first_offsets(records[done:]).items():
-                    await consumer.seek(partition, offset)
-                break
+            records = await self._member.poll(POLL_SECONDS, records_max)
         finally:
-            handled_us = self._now_us()
-            is_committed = bool(finished) and await self._commit(consumer, finished)
-        if is_committed:
-            self._recorder.add_poll(records[:done], started_us, handled_us, skipped)
+            if (blocking := calls_of(self._member).blocking) is not None:  # the first call creates it
+                self.consumer = blocking
+        self._is_idle = not records
+        return records
 
-    async def _retry(self, consumer: Consumer, record: Record, error: Exception) -> None:
-        """Call the handler again as often as the policy allows. Raise the last error if all calls fail."""
-        for delay_ms in self._policy.delays_ms():
-            await self._back_off(consumer, delay_ms)
-            try:
-                return await _maybe_await(self._handler(record))
-            except Exception as next_error:
-                error = next_error
-        raise error
+    async def _seek(self, partition: TopicPartition, offset: int) -> None:
+        await self._member.seek(partition, offset)
 
-    async def _back_off(self, consumer: Consumer, delay_ms: int) -> None:
-        """Wait without leaving the group. Raise StoppedDuringBackoff if the run is stopped."""
-        loop = asyncio.get_running_loop()
-        until = loop.time() + delay_ms / 1000
-        while not self._stopping:
-            consumer.note_alive()
-            await asyncio.sleep(min(SLICE_MS / 1000, until - loop.time()))
-            if loop.time() >= until:
-                return
-        raise StoppedDuringBackoff
+    async def _store(self, offsets: dict[TopicPartition, int] | None) -> None:
+        await self._member.commit(offsets)
 
-    async def _skip_undeserializable(self, consumer: Consumer, error: DeserializationError) -> None:
-        """Skip a record that cannot be deserialized, if `on_error` allows it."""
-        record = undeserializable_record(error)
-        await self._give_up(record, error)
-        tp = TopicPartition(record.topic, record.partition)
-        await consumer.seek(tp, record.offset + 1)
-        skipped_us = self._now_us()
-        if await self._commit(consumer, {tp: record.offset + 1}):
-            self._recorder.add_poll([record], skipped_us, skipped_us, skipped=1)
+    async def _is_at_end(self) -> bool:
+        return self._is_idle and await self._member.at_end()
 
-    async def _give_up(self, record: Record, error: Exception) -> None:
-        """Apply `on_error` to a record that has no retries left, and write its dead letter."""
-        if self._policy.raises(error):
-            raise error
-        if callable(self._policy.on_error):
-            await _maybe_await(self._policy.on_error(record, error))
-        if self.letters is not None:
-            await self._workers.call(self.letters.write, record, error)
+    async def _sleep(self, ms: int) -> None:
+        await asyncio.sleep(ms / 1000)
 
-    async def _commit(self, consumer: Consumer, finished: dict[TopicPartition, int] | None = None) -> bool:
-        """Commit the `finished` offsets or, if None, any positions that have changed. Return success."""
-        try:
-            await consumer.commit(finished)
-        except CommitFailedError:
-            # The partitions were reassigned. Their new owner handles these records again (at-least-once).
-            self._expelled.add(consumer)
-            return False
-        except UnknownTopicOrPartitionError:
-            pass  # a topic was deleted; the other topics' offsets were stored
-        return True
+    async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
+        await self._threads.call(letters.write, record, error)
 
-
-async def _maybe_await(result: object) -> None:
-    if isinstance(result, Awaitable):
-        await result
+    def _accept(self, record: Record, result: Any) -> None:
+        """Ignore the handler's result."""

@@ -15,6 +15,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent import futures
+from contextvars import copy_context
+from functools import partial
 from typing import Any
 
 
@@ -43,7 +45,7 @@ async def in_thread(
             error = failure
         loop.call_soon_threadsafe(report, error)
 
-    spawn("streamlog-aio-process", work)
+    spawn("streamlog-aio-process", partial(copy_context().run, work))
     try:
         await asyncio.shield(ended)
     except asyncio.CancelledError:

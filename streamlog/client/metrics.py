@@ -312,6 +312,7 @@ class ConsumerTraffic:
                 "fetch-size-avg": _mean(sizes),
                 "fetch-size-max": max(sizes, default=0),
                 "records-per-request-avg": _mean([count for count, _, _ in recent]),
+                "records-missed-total": self._consumer.gaps.total,
                 "records-lag-max": max([lag for lag, _ in lags.values()], default=0),
                 "records-lead-min": min([lead for _, lead in lags.values()], default=0),
             },

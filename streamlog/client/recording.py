@@ -78,6 +78,7 @@ class Measurements(msgspec.Struct, kw_only=True):
     processing: Distribution = msgspec.field(default_factory=Distribution)
     commits: Distribution = msgspec.field(default_factory=Distribution)
     skipped: int = 0
+    missed: int = 0
     late: int | None = None
     dropped: int | None = None
     steps: list[StepReport] = []
@@ -99,6 +100,7 @@ class Measurements(msgspec.Struct, kw_only=True):
             processing_latency=self.processing.latency(),
             commit_latency=self.commits.latency(),
             skipped=self.skipped,
+            missed=self.missed,
             late=self.late,
             dropped=self.dropped,
             steps=tuple(self.steps),
@@ -144,6 +146,7 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
         whole.processing_us += part.processing_us
         whole.commit_us += part.commit_us
         whole.skipped += part.skipped
+        whole.missed += part.missed
         whole.end_to_end.include(part.end_to_end)
         whole.processing.include(part.processing)
         whole.commits.include(part.commits)
@@ -194,6 +197,12 @@ class Recorder:
             if self._started_ms <= timestamp <= now_us // 1_000:
                 weight = sample.count(timestamp) * size / len(sample)
                 self.measured.end_to_end.add(now_us - timestamp * 1_000, weight)
+
+    def add_missed(self, count: int) -> None:
+        """Record input records that were deleted before they were read."""
+        if count:
+            with self.lock:
+                self.measured.missed += count
 
     def snapshot(self) -> Measurements:
         """Return a copy of the measurements so far."""

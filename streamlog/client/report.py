@@ -94,6 +94,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         dropped: The number of records that a group, table or join dropped for lack of a key. Streams only.
         steps: The steps, in the order in which they were declared.
         stores: The state stores.
+        missed: The number of input records that were deleted, for example by retention, before they were read.
+            It is a difference of offsets, so it includes any transaction markers among them.
 
     Example:
         ```python
@@ -118,6 +120,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     dropped: int | None
     steps: tuple[StepReport, ...]
     stores: tuple[StoreReport, ...]
+    missed: int = 0
 
     def to_json(self) -> str:
         """Convert the report to JSON.
@@ -130,6 +133,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     def __str__(self) -> str:
         rate = "" if self.records_per_second is None else f" ({_rate(self.records_per_second)} records/s)"
         omitted = {"skipped": self.skipped, "late": self.late, "dropped": self.dropped}
+        omitted["missed (deleted before they were read)"] = self.missed or None
         summary = [
             f"{self.name}: {plural(self.records, 'record')} in {self.seconds:,.3f} s{rate}",
             f"{plural(self.batches, 'batch')}: {self.processing_seconds:,.3f} s processing, "

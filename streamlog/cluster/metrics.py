@@ -22,6 +22,7 @@ Within one process the other phases are not separate.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.metrics.counters import GROUPS, GroupCounters, RequestTimes
@@ -31,12 +32,14 @@ from streamlog.core.cluster.cluster_image import (
     PartitionImage,
     TopicImage,
 )
+from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.metrics import Reading, full_name
 from streamlog.storage import log
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
+    from streamlog.broker.coordinators.hosted_group import HostedGroup
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.metrics import MetricsRegistry
 
@@ -48,6 +51,7 @@ LOG_MANAGER: Final = "kafka.log:type=LogManager,name="
 PARTITION: Final = "kafka.cluster:type=Partition,name="
 PURGATORY: Final = "kafka.server:type=DelayedOperationPurgatory,name=PurgatorySize,delayedOperation="
 GROUP_METADATA: Final = "kafka.coordinator.group:type=GroupMetadataManager,name="
+GROUP_LAG: Final = "kafka.coordinator.group:type=ConsumerLag"
 FLUSHES: Final = "kafka.log:type=LogFlushStats,name=LogFlushRateAndTimeMs"
 DISK: Final = "kafka.server:type=KafkaServer,name=linux-"
 
@@ -73,13 +77,7 @@ def read_partitions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
     """Yield the metrics of every partition in the cluster image, loaded or not, and per-broker totals."""
     image = cluster.metadata.image
     counts = {broker_id: dict.fromkeys(COUNTED, 0) for broker_id in sorted(image.brokers)}
-    snapshots: dict[int, tuple[Broker, Any]] = {}
-    try:
-        for broker in cluster.brokers:
-            try:
-                snapshots[broker.id] = broker, broker.environment.snapshot()
-            except ClosedError:
-                continue  # the broker has just stopped
+    with _snapshots(cluster) as snapshots:
         for topic in list(cluster.topics.values()):
             isr_min = int(topic.config.get("min.insync.replicas", cluster.config.min_insync_replicas))
             for number, partition in enumerate(topic.partitions):
@@ -92,14 +90,31 @@ def read_partitions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
                 if host is None:
                     continue  # no log metrics if all of the partition's brokers are down
                 yield from _log_facts(host[0], topic, number, partition, tags, host[1])
-    finally:
-        for _, snapshot in snapshots.values():
-            snapshot.close()
     for name in COUNTED:
         yield REPLICA_MANAGER + name, {"Value": sum([of_one[name] for of_one in counts.values()])}
         if len(counts) > 1:
             for broker_id, of_one in counts.items():
                 yield f"{REPLICA_MANAGER}{name},broker={broker_id}", {"Value": of_one[name]}
+
+
+@contextmanager
+def _snapshots(cluster: BrokerCluster) -> Iterator[dict[int, tuple[Broker, Any]]]:
+    """Open a snapshot of each running broker's store."""
+    snapshots: dict[int, tuple[Broker, Any]] = {}
+    try:
+        _open_snapshots(cluster, snapshots)
+        yield snapshots
+    finally:
+        for _, snapshot in snapshots.values():
+            snapshot.close()
+
+
+def _open_snapshots(cluster: BrokerCluster, snapshots: dict[int, tuple[Broker, Any]]) -> None:
+    for broker in cluster.brokers:
+        try:
+            snapshots[broker.id] = broker, broker.environment.snapshot()
+        except ClosedError:
+            continue  # the broker has just stopped
 
 
 def _host(partition: Any, snapshots: dict[int, tuple[Broker, Any]]) -> tuple[Broker, Any] | None:
@@ -139,13 +154,17 @@ def _replica_facts(image: PartitionImage, isr_min: int) -> dict[str, int]:
     }
 
 
+def _log_state(broker: Broker, snapshot: Any, tp: tuple[str, int], image: PartitionImage) -> Any:
+    """Return a partition's offsets without loading it, or None if it has never been written."""
+    partition = broker.partitions.get(tp)
+    state = None if partition is None else partition.view
+    return log.load_checkpoint(snapshot, image.log_id) if state is None else state
+
+
 def _log_facts(
     broker: Broker, topic: TopicImage, number: int, image: PartitionImage, tags: str, snapshot: Any
 ) -> Iterator[Reading]:
-    partition = broker.partitions.get((topic.name, number))
-    state: Any = None if partition is None else partition.view
-    if state is None:
-        state = log.load_checkpoint(snapshot, image.log_id)
+    state = _log_state(broker, snapshot, (topic.name, number), image)
     size = start = end = unstable = 0
     if state is not None:
         size, start, end = state.size_bytes, state.log_start_offset, state.log_end_offset
@@ -202,6 +221,28 @@ def read_groups(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
         {"Value": sum([len(group.machine.all_committed()) for group in hosted])},
     )
     yield f"{PURGATORY}Rebalance", {"Value": parked}
+    yield from _read_lag(cluster, hosted)
+
+
+def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Reading]:
+    """Yield the lag of each group, running or not, in every partition of its topics that has a running broker."""
+    topics = dict(cluster.topics)
+    with _snapshots(cluster) as snapshots:
+        for group in groups:
+            committed = group.machine.all_committed()
+            view = group.view
+            assigned = {tp.topic for tp in view.owners()} if view.protocol_type == "consumer" else ()
+            for tp in partitions_read(
+                assigned, committed, lambda name: len(topics[name].partitions) if name in topics else 0
+            ):
+                image = topics[tp.topic].partitions[tp.partition]
+                if (host := _host(image, snapshots)) is None:
+                    continue
+                state = _log_state(*host, tp, image)
+                start, end = (0, 0) if state is None else (state.log_start_offset, state.high_watermark)
+                lag, missed = partition_lag(committed[tp].offset if tp in committed else None, start, end)
+                tags = {"group": group.name, "topic": tp.topic, "partition": str(tp.partition)}
+                yield full_name(GROUP_LAG, tags), {"lag": lag, "missed": missed}
 
 
 def read_purgatories(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:

@@ -80,6 +80,9 @@ TOPIC_DEFAULTS: Mapping[str, str] = {
     "flush_messages": "log_flush_interval_messages",
 }
 
+OFFSETS_KEPT_MINUTES = 2**31 - 1
+"""The highest `offsets.retention.minutes`, about 4,000 years."""
+
 
 class ClusterConfig(Role, frozen=True, kw_only=True):
     """The options of a cluster, as passed to `streamlog.open`: Kafka's broker options and storage limits.
@@ -262,9 +265,9 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
     offsets_topic_replication_factor: Annotated[
         int, _FACTOR, "Ignored. `__consumer_offsets` has one replica per broker, up to three."
     ] = 3
-    offsets_retention_minutes: Annotated[int, _COUNT, "How long the offsets of an empty group are kept."] = (
-        10_080
-    )
+    offsets_retention_minutes: Annotated[
+        int, _COUNT, "How long the offsets of an empty group are kept. By default they do not expire."
+    ] = OFFSETS_KEPT_MINUTES
     offsets_retention_check_interval_ms: Annotated[
         int, Integer(1), "Interval between checks for expired offsets."
     ] = 600_000

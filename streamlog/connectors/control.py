@@ -94,13 +94,11 @@ def stored_connectors(cluster: Cluster) -> dict[str, ConnectorInfo]:
         if group_id.startswith(PREFIX) and f"{group_id}-tasks" not in topics:
             name, group = group_id.removeprefix(PREFIX), cluster.consumer_group(group_id)
             with backend_of(cluster).together():
-                offsets = group.offsets()
-                read = sorted({tp.topic for tp in offsets}.union(group.topics))
-                lags = cluster.consumer_group(group_id, read or None, auto_offset_reset="earliest").lag()
+                offsets, lags = group.offsets(), group.lag()
             found[name] = ConnectorInfo(
                 name,
                 "sink",
-                topics=read,
+                topics=sorted({tp.topic for tp in lags}),
                 lag=sum(lags.values()) if lags else None,
                 offsets={str(tp): offset for tp, offset in sorted(offsets.items())},
             )

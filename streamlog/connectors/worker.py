@@ -61,6 +61,7 @@ class Status(msgspec.Struct, frozen=True):
         topics: The topics that a source writes to or a sink reads from.
         details: The result of the source's or sink's optional `details()` method, a dict of JSON values.
             The file source lists the files and lines that it has skipped under `"skipped"`.
+        missed: The number of records that were deleted from a sink's topics before it read them.
     """
 
     name: str
@@ -71,6 +72,7 @@ class Status(msgspec.Struct, frozen=True):
     error: str | None
     topics: list[str] = []
     details: dict[str, Any] = {}
+    missed: int = 0
 
 
 class Worker:
@@ -440,6 +442,7 @@ class Worker:
             error=connector.error,
             topics=connector.topics,
             details=connector.details(),
+            missed=connector.missed,
         )
 
     def _named(self, name: str) -> Any:

@@ -23,12 +23,12 @@ class Event(msgspec.Struct, frozen=True):
 
     Attributes:
         timestamp: The time of the change, in milliseconds since the epoch.
-        kind: `"election"`, `"isr"`, `"broker"`, `"controller"`, `"rebalance"`, `"topic"`, `"connector"` or
-            `"query"`.
+        kind: `"election"`, `"isr"`, `"broker"`, `"controller"`, `"rebalance"`, `"topic"`, `"connector"`,
+            `"query"`, or `"gap"` if records were deleted before a group read them.
         message: A description, such as `"broker 2 became the leader of orders-0"`.
         broker: The broker that the event is about, if any.
-        group: The consumer group that rebalanced.
-        partitions: The partitions whose leader or in-sync replicas changed.
+        group: The consumer group that rebalanced or missed records.
+        partitions: The partitions whose leader or in-sync replicas changed, or whose records were missed.
         name: The name of the topic, connector or query that changed.
     """
 

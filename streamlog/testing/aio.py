@@ -1,15 +1,18 @@
 """Asyncio versions of `settle`, `wait_for_records`, `read_records` and `assert_records`.
 
-They wait in a worker thread, so the event loop keeps running the code under test.
+They wait in a worker thread, so the event loop keeps running the code under test. They accept a blocking
+cluster too, such as the `streamlog_cluster` fixture.
 """
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
+from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.record import Record
 from streamlog.testing import assertions, records, settling
 
@@ -19,7 +22,9 @@ if TYPE_CHECKING:
 __all__ = ["assert_records", "read_records", "settle", "wait_for_records"]
 
 
-async def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] | None = None) -> None:
+async def settle(
+    cluster: Cluster | BlockingCluster, timeout: float = 10.0, groups: str | Iterable[str] | None = None
+) -> None:
     """Wait until every consumer group has read and committed all records.
 
     See `streamlog.testing.settle` for details.
@@ -32,11 +37,14 @@ async def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable
     Raises:
         NotSettledError: The timeout expired.
     """
-    await with_blocking(cluster, lambda core: settling.settle(core, timeout, groups))
+    await _in_thread(cluster, lambda core: settling.settle(core, timeout, groups))
 
 
 async def wait_for_records(
-    cluster: Cluster, topic: str, wanted: int | Callable[[Record], object] = 1, timeout: float = 10.0
+    cluster: Cluster | BlockingCluster,
+    topic: str,
+    wanted: int | Callable[[Record], object] = 1,
+    timeout: float = 10.0,
 ) -> list[Record]:
     """Wait until a topic has the wanted committed records, and return them.
 
@@ -54,13 +62,13 @@ async def wait_for_records(
     Raises:
         RecordsMissingError: The records did not arrive in time.
     """
-    found: list[Record] = await with_blocking(
+    found: list[Record] = await _in_thread(
         cluster, lambda core: records.wait_for_records(core, topic, wanted, timeout)
     )
     return found
 
 
-async def read_records(cluster: Cluster, topic: str) -> list[Record]:
+async def read_records(cluster: Cluster | BlockingCluster, topic: str) -> list[Record]:
     """Return all committed records that a topic currently has.
 
     Args:
@@ -73,12 +81,12 @@ async def read_records(cluster: Cluster, topic: str) -> list[Record]:
     Raises:
         UnknownTopicOrPartitionError: The topic does not exist.
     """
-    found: list[Record] = await with_blocking(cluster, lambda core: records.read_records(core, topic))
+    found: list[Record] = await _in_thread(cluster, lambda core: records.read_records(core, topic))
     return found
 
 
 async def assert_records(
-    cluster: Cluster, topic: str, expected: Iterable[Any], *, ordered: bool = True
+    cluster: Cluster | BlockingCluster, topic: str, expected: Iterable[Any], *, ordered: bool = True
 ) -> None:
     """Assert that a topic's committed records are exactly the expected ones.
 
@@ -95,9 +103,13 @@ async def assert_records(
         UnknownTopicOrPartitionError: The topic does not exist.
     """
     __tracebackhide__ = True
-    await with_blocking(
-        cluster, lambda core: assertions.assert_records(core, topic, expected, ordered=ordered)
-    )
+    await _in_thread(cluster, lambda core: assertions.assert_records(core, topic, expected, ordered=ordered))
+
+
+async def _in_thread(cluster: Cluster | BlockingCluster, work: Callable[[BlockingCluster], Any]) -> Any:
+    if isinstance(cluster, BlockingCluster):
+        return await asyncio.to_thread(work, cluster)
+    return await with_blocking(cluster, work)
 
 
 class LazyWorkers(Workers):

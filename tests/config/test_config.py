@@ -147,7 +147,7 @@ ROWS: dict[str, tuple[object, object, object, object, tuple[object, ...]]] = {
     "cluster.log_cleaner_dedupe_buffer_size": (134_217_728, 1, 1, None, (0, INT64)),
     "cluster.offsets_topic_num_partitions": (50, 1, 1, None, (0, INT32)),
     "cluster.offsets_topic_replication_factor": (3, 1, 1, None, (0, 32_768)),
-    "cluster.offsets_retention_minutes": (10_080, 1, 1, None, (0, INT32)),
+    "cluster.offsets_retention_minutes": (INT32 - 1, 1, 1, None, (0, INT32)),
     "cluster.offsets_retention_check_interval_ms": (600_000, 1, 1, None, (0, INT64)),
     "cluster.offset_metadata_max_bytes": (4_096, 0, 0, None, (-1, INT32)),
     "cluster.group_initial_rebalance_delay_ms": (0, 3_000, 3_000, None, (-1, INT32)),

@@ -19,6 +19,7 @@ KINDS = {
     "gauge": frozenset({"Value"}),
 }
 OPEN_TAGS = {
+    "group",
     "topic",
     "partition",
     "request",

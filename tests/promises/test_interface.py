@@ -17,7 +17,11 @@ from tests.promises.interface import NEEDED, ROLES, TAKES, interface
 
 RELEASES = sorted(Path(__file__).parent.glob("*/interface.json"))
 
-CHANGED_ON_PURPOSE: dict[str, str] = {}
+CHANGED_ON_PURPOSE: dict[str, str] = {
+    "cluster options / offsets_retention_minutes / default: was '10080', is '2147483647'": (
+        "a program that was stopped for eight days processed its records again"
+    ),
+}
 """Differences that correct a wrong result, each with the reason. Nothing else may be listed here."""
 
 

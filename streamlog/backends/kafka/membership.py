@@ -48,6 +48,7 @@ class KafkaMembership:
     """A consumer's membership in a group."""
 
     is_syncing = False
+    must_rejoin = False  # librdkafka reports a rebalance only when it is polled
     is_expelled = False  # librdkafka reports an expulsion through `on_lost`
 
     def __init__(self, backend: KafkaBackend, assignment: Assignment) -> None:

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from streamlog.backends.local.backend import WritableBackend
     from streamlog.broker.coordinators.hosted_group import HostedGroup
     from streamlog.client.consuming.assignment import Assignment
+    from streamlog.core.group.group_state import GroupView
     from streamlog.runtime import Waiter
 
 CLIENT_ID: Final = "streamlog"
@@ -151,6 +152,17 @@ class Membership:
     def is_syncing(self) -> bool:
         """Whether the member has joined the new generation but has not received its assignment."""
         return self.phase is Phase.SYNCING
+
+    @property
+    def must_rejoin(self) -> bool:
+        """Whether a rebalance is waiting for this member's next poll."""
+        if self.phase is not Phase.STABLE:
+            return self._pending is None or self._pending.done
+        return self.is_expelled or (self.hosted is not None and self._is_outdated(self.hosted.view))
+
+    def _is_outdated(self, view: GroupView) -> bool:
+        is_running = view.state in (GroupPhase.STABLE, GroupPhase.COMPLETING_REBALANCE)
+        return view.generation != self.generation or not is_running
 
     @property
     def is_settled(self) -> bool:
@@ -324,10 +336,7 @@ class Membership:
         if self.is_expelled:
             self.phase = Phase.UNJOINED
             return True
-        if view.generation != self.generation or view.state not in (
-            GroupPhase.STABLE,
-            GroupPhase.COMPLETING_REBALANCE,
-        ):
+        if self._is_outdated(view):
             if not any(member.member_id == self.member_id for member in view.members):
                 self._lose()
             self.phase = Phase.UNJOINED

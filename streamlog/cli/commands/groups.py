@@ -19,6 +19,7 @@ from streamlog.cli.opening import reading, topic_of, writing
 from streamlog.cli.records.offsets import Start, parse_start
 from streamlog.cli.terminal import Terminal, show
 from streamlog.client.cluster.internals import backend_of
+from streamlog.core.group.lag import partition_lag
 from streamlog.errors.wording import closest, plural
 from streamlog.record import TopicPartition
 
@@ -86,7 +87,7 @@ def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster, backend_of(cluster).together():
         found = []
         for name in cluster.groups:
-            group = _group_with_all_partitions(cluster, name)
+            group = cluster.consumer_group(name)
             found.append(
                 {
                     "group": name,
@@ -154,7 +155,7 @@ def _require_group(cluster: Any, name: str, directory: str) -> str:
 
 
 def _description(cluster: Any, name: str) -> dict[str, Any]:
-    group = _group_with_all_partitions(cluster, name)
+    group = cluster.consumer_group(name)
     members = group.members()
     owners = {tp: member.member_id for member in members for tp in member.assignment}
     offsets, lags = group.offsets(), group.lag()
@@ -180,13 +181,6 @@ def _description(cluster: Any, name: str) -> dict[str, Any]:
         ],
         "partitions": partitions,
     }
-
-
-def _group_with_all_partitions(cluster: Any, name: str) -> Any:
-    """Return the group with all partitions of its topics, including those without a committed offset."""
-    group = cluster.consumer_group(name)
-    topics = {tp.topic for tp in group.offsets()} | set(group.topics)
-    return cluster.consumer_group(name, sorted(topics)) if topics else group
 
 
 def _total(lags: dict[TopicPartition, int]) -> int | None:
@@ -215,8 +209,10 @@ def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
                 f"streamlog: group {arguments.group!r} has {plural(members, 'active member')}; offsets can "
                 "only be reset while the group is empty"
             )
+        logs = {tp: cluster.topic(tp.topic)[tp.partition] for tp in target}
         lag = {
-            tp: cluster.topic(tp.topic)[tp.partition].high_watermark - offset for tp, offset in target.items()
+            tp: partition_lag(target[tp], log.log_start_offset, log.high_watermark).lag
+            for tp, log in logs.items()
         }
     rows = [
         {

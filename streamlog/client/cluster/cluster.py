@@ -434,6 +434,7 @@ class Cluster(
             ConfigError: An option is unknown or has an invalid value.
         """
         from streamlog.client.cluster.letters import open_outputs
+        from streamlog.client.cluster.offset_history import OffsetHistory
         from streamlog.client.groups.consumer_group import ConsumerGroup
 
         self._check_open()
@@ -452,6 +453,7 @@ class Cluster(
             self._make_consumer,
             on_reset,
             partial(open_outputs, self),
+            lambda: OffsetHistory(self, group_id).forget(),
         )
 
     def process(
@@ -503,6 +505,7 @@ class Cluster(
 
         Raises:
             ConfigError: An argument is invalid, or an output has no topic.
+            NoOffsetForPartitionError: The offsets that the group committed in an earlier run have expired.
 
         Example:
             ```python
@@ -528,6 +531,7 @@ class Cluster(
         producer: Mapping[str, Any] | None,
         options: Mapping[str, Any],
     ) -> ProcessRun:
+        from streamlog.client.cluster.offset_history import OffsetHistory
         from streamlog.client.groups.processing import ProcessRun, check_process
 
         self._check_open()
@@ -543,6 +547,7 @@ class Cluster(
             make_producer=partial(processing_producer, self),
             producer_options=producer or {},
             cluster=self,
+            history=OffsetHistory(self, group.group_id),
             options=options,
         )
 

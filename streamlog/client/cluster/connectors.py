@@ -28,6 +28,7 @@ class ConnectorInfo(msgspec.Struct, frozen=True):
         offsets: A source's stored position, or a sink's next offset by `"topic-partition"`.
         pid: The ID of the worker's process.
         dead_letters: The connector's dead-letter topic.
+        missed: The number of records that were deleted before a sink read them, since the worker added it.
     """
 
     name: str
@@ -42,6 +43,7 @@ class ConnectorInfo(msgspec.Struct, frozen=True):
     offsets: dict[str, Any] = {}
     pid: int | None = None
     dead_letters: str | None = None
+    missed: int | None = None
 
 
 class Connectors(Protocol):

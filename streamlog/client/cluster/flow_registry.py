@@ -1,7 +1,7 @@
 """The compacted topic in which applications, queries, connectors and handlers describe what they read and write.
 
 The descriptions only serve `Cluster.flow`. A component runs even if it cannot write its description, for
-example because its user may not create the topic.
+example because its user may not create the topic. `offset_history` keeps its records in the same topic.
 """
 
 from __future__ import annotations
@@ -67,12 +67,7 @@ def publish(cluster: Cluster, component: Component) -> None:
     try:
         if components(cluster).get(component.key) == component:
             return
-        if FLOW_TOPIC not in backend_of(cluster).topics:
-            DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
-        with cluster.producer(
-            max_block_ms=TIMEOUT_MS, request_timeout_ms=TIMEOUT_MS, delivery_timeout_ms=2 * TIMEOUT_MS
-        ) as producer:
-            producer.send(FLOW_TOPIC, msgspec.json.encode(component), key=component.key.encode()).result()
+        write_value(cluster, component.key.encode(), msgspec.json.encode(component))
     except (StreamlogError, UnicodeError) as error:
         message = "cluster.flow() may not show the topics of %s %r: %s"
         Logger("streamlog.topics").log(INFO, message, component.kind, component.name, error)
@@ -80,13 +75,27 @@ def publish(cluster: Cluster, component: Component) -> None:
 
 def components(cluster: Cluster) -> dict[str, Component]:
     """Return the latest descriptions by key, ignoring records that are not descriptions."""
-    if FLOW_TOPIC not in backend_of(cluster).topics:
-        return {}
-    partition = cluster.topic(FLOW_TOPIC)[0]
-    latest = {record.key: record.value for record in partition.read(partition.log_start_offset, RECORDS_MAX)}
     found = {}
-    for value in filter(None, latest.values()):
+    for value in filter(None, latest_values(cluster).values()):
         with suppress(msgspec.DecodeError):
             component = msgspec.json.decode(value, type=Component)
             found[component.key] = component
     return found
+
+
+def write_value(cluster: Cluster, key: bytes, value: bytes | None) -> None:
+    """Write a record to the topic, which is created if necessary."""
+    if FLOW_TOPIC not in backend_of(cluster).topics:
+        DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
+    with cluster.producer(
+        max_block_ms=TIMEOUT_MS, request_timeout_ms=TIMEOUT_MS, delivery_timeout_ms=2 * TIMEOUT_MS
+    ) as producer:
+        producer.send(FLOW_TOPIC, value, key=key).result()
+
+
+def latest_values(cluster: Cluster) -> dict[bytes | None, bytes | None]:
+    """Return the latest value of each key in the topic."""
+    if FLOW_TOPIC not in backend_of(cluster).topics:
+        return {}
+    partition = cluster.topic(FLOW_TOPIC)[0]
+    return {record.key: record.value for record in partition.read(partition.log_start_offset, RECORDS_MAX)}

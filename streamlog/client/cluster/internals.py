@@ -28,9 +28,14 @@ def runtime_of(cluster: Cluster) -> Runtime:
     return cluster._backend.runtime
 
 
+def is_embedded(cluster: Cluster) -> bool:
+    """Return whether the cluster was opened for writing with `open`, as opposed to `connect`."""
+    return hasattr(cluster, "_opened")
+
+
 def is_shared(cluster: Cluster) -> bool:
     """Return whether the cluster is a directory that other processes may have open for writing too."""
-    return hasattr(cluster, "_opened") and cluster._opened.is_shared
+    return is_embedded(cluster) and cluster._opened.is_shared
 
 
 def producers_of(cluster: Cluster) -> list[Producer]:

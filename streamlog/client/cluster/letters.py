@@ -2,20 +2,27 @@
 
 The headers are those of Kafka Connect's DeadLetterQueueReporter (KIP-298). Streams applications write similar
 ones with the prefix `__streams.errors.`. `connectors.resend` reads both.
+
+Letters are kept until the user deletes them, unless the user has set a retention limit on their topic.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics
+from msgspec.structs import replace
+
+from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.cluster.flow_registry import Component, publish
+from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
+from streamlog.client.groups.resent_copies import handling_group, original_of
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
-from streamlog.record import Headers, Record
+from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import new_lock
 
 if TYPE_CHECKING:
@@ -28,6 +35,7 @@ VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
 ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
 """An additional header for the second of those cases."""
 MESSAGE_CHARS_MAX: Final = 10_000
+KEPT: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 
 
@@ -47,33 +55,81 @@ def own_headers(letter: Record) -> Headers:
 
 
 def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
-    """Create a dead-letter topic if it is missing, replicated like the topics that the records come from."""
-    if topic not in cluster.topics:
-        config = {**EVENT_TIME, "cleanup.policy": "delete", "max.message.bytes": str(LETTER_BYTES_MAX)}
+    """Create a dead-letter topic, replicated like the topics that the records come from, or check its options."""
+    if topic in cluster.topics:
+        _keep_letters(cluster, topic)
+    else:
+        config = {
+            **EVENT_TIME,
+            **KEPT,
+            "cleanup.policy": "delete",
+            "max.message.bytes": str(LETTER_BYTES_MAX),
+        }
         DerivedTopics(cluster, inputs).create(topic, None, config)
 
 
-class DeadLetters:
-    """Builds and writes the dead letters of consumed records. Any thread may use it."""
+def _keep_letters(cluster: Cluster, topic: str) -> None:
+    """Remove the retention limits that a topic has inherited from the brokers."""
+    effective = readable_config(cluster, topic)
+    limited = [option for option, value in KEPT.items() if effective.get(option, value) != value]
+    if limited and (inherited := set(limited).difference(cluster.topic(topic).config_overrides)):
+        DerivedTopics(cluster).check(topic, {option: KEPT[option] for option in sorted(inherited)})
 
-    def __init__(self, cluster: Cluster, topic: str, group_id: str | None = None) -> None:
+
+def expires_by_time(cluster: Cluster, topic: str) -> bool:
+    """Return whether retention may delete a topic's records because of their timestamps."""
+    config = readable_config(cluster, topic)
+    return config.get("retention.ms") != "-1" and "delete" in config.get("cleanup.policy", "delete")
+
+
+class LetterTopic:
+    """An existing dead-letter topic, which decides the timestamps of its letters."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
         self.topic = topic
         self._cluster = cluster
-        self._facts = {} if group_id is None else {"group": group_id}
+
+    @cached_property
+    def _expires(self) -> bool:
+        _keep_letters(self._cluster, self.topic)
+        return expires_by_time(self._cluster, self.topic)
+
+    def dated(self, original: Record, about: Headers) -> Record:
+        """Return the letter for a stored record, with the error headers `about`.
+
+        It has the record's timestamp. If the topic has a retention time, that would delete the letter of an old
+        record immediately. It then gets the current time, and the record's timestamp goes into a header.
+        """
+        original = original_of(original)
+        timestamp, headers = original.timestamp, (*own_headers(original), *about)
+        if timestamp != NO_TIMESTAMP and self._expires:
+            headers += ((PREFIX + "timestamp", b"%d" % timestamp),)
+            timestamp = runtime_of(self._cluster).clock.wall_ms()
+        return Record(
+            self.topic, timestamp=timestamp, key=original.key, value=original.value, headers=headers
+        )
+
+
+class DeadLetters(LetterTopic):
+    """Builds and writes the dead letters of records that a handler has failed on. Any thread may use it."""
+
+    def __init__(self, cluster: Cluster, topic: str, group_id: str | None = None) -> None:
+        super().__init__(cluster, topic)
+        self._group_id = group_id
         self._lock = new_lock()
         self._producer: Producer | None = None
 
     def letter(self, record: Record, error: Exception) -> Record:
         """Return the dead letter for a record, with the key and value as they are stored."""
-        facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset, **self._facts}
-        headers = (*own_headers(record), *headers_about(facts, error))
+        facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset}
+        group_id = self._group_id or handling_group.get()
+        about = headers_about(facts if group_id is None else {**facts, "group": group_id}, error)
         stored = self._stored(record)
         if stored is None:
-            headers = (*headers, VALUE_LEFT_OUT, ORIGINAL_DELETED)
-            return Record(self.topic, timestamp=record.timestamp, headers=headers)
-        return Record(
-            self.topic, timestamp=stored.timestamp, key=stored.key, value=stored.value, headers=headers
-        )
+            return self.dated(
+                replace(record, key=None, value=None), (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED)
+            )
+        return self.dated(stored, about)
 
     def _stored(self, record: Record) -> Record | None:
         """Read a record again, because it may have been deserialized. Return None if it has been deleted."""

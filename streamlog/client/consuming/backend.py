@@ -131,6 +131,10 @@ class GroupMember(Protocol):
         """Whether the member is stable and no subscribed partition is moving between members."""
 
     @property
+    def must_rejoin(self) -> bool:
+        """Whether a rebalance is known to be waiting for this member's next poll."""
+
+    @property
     def is_syncing(self) -> bool:
         """Whether the member has joined the next generation but has not received its assignment."""
 

@@ -42,6 +42,8 @@ if TYPE_CHECKING:
 RETRY_MS: Final = 20
 LAST_COMMIT_MS: Final = 1_000
 """Minimum time that a poll waits for the commit of revoked partitions, which is never retried."""
+KAFKA_RETENTION_MINUTES: Final = 10_080
+"""Apache Kafka's default for `offsets.retention.minutes`."""
 _STALE = (UnknownMemberIdError, IllegalGenerationError, FencedInstanceIdError)
 
 
@@ -97,7 +99,8 @@ class Commits:
 
     @property
     def _renew_every_ms(self) -> int:
-        return self._engine.cluster.config.offsets_retention_minutes * 60_000 // 4
+        minutes = min(self._engine.cluster.config.offsets_retention_minutes, KAFKA_RETENTION_MINUTES)
+        return minutes * 60_000 // 4
 
     def _renew(self) -> None:
         """Periodically mark all positions as uncommitted, so that the next commit stores them again.
@@ -145,8 +148,13 @@ class Commits:
         except UnknownTopicOrPartitionError:
             pass  # a topic was deleted; the other topics' offsets were stored
         except (RebalanceInProgressError, *_STALE) as error:
-            if force:
+            if force or isinstance(error, UnknownMemberIdError):  # a removed member cannot commit later
                 _log_lost_commit(self._config.group_id, error)
+
+    @property
+    def has_moved(self) -> bool:
+        """Whether an explicit commit of the positions would store anything."""
+        return bool(self._positions(True))
 
     def pending_auto_commit(self) -> dict[TopicPartition, int]:
         """Return the offsets that an auto-commit would store now."""
@@ -177,9 +185,9 @@ class Commits:
     def _positions(self, skips_start: bool = False) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the positions that have changed since the last commit.
 
-        With `skips_start`, omit partitions that were reset to "earliest" and not read, since committing them
-        adds no information. Positions from other reset policies are included. Otherwise the next member would
-        reset to a later offset and skip the records written in between.
+        With `skips_start`, omit partitions that were reset to "earliest" at offset 0 and not read, since
+        committing them adds no information. A later start shows `Gaps` which records the group was never
+        meant to read. With another policy, the next member would skip the records written in between.
         """
         skips_start = skips_start and self._config.auto_offset_reset == "earliest"
         found: dict[TopicPartition, OffsetAndMetadata] = {}
@@ -187,7 +195,7 @@ class Commits:
             position = assigned.position
             if position == assigned.committed_position or position == UNKNOWN_OFFSET:
                 continue
-            if not skips_start or position != assigned.reset_position:
+            if not skips_start or not position == assigned.reset_position == 0:
                 found[tp] = OffsetAndMetadata(position, leader_epoch=assigned.read_epoch())
         return found
 

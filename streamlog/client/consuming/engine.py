@@ -36,6 +36,7 @@ from streamlog.client.consuming.assigned_partition import (
 from streamlog.client.consuming.assignment import Assignment
 from streamlog.client.consuming.commits import Commits
 from streamlog.client.consuming.end_offsets import EndOffsets
+from streamlog.client.consuming.gaps import Gaps
 from streamlog.client.consuming.offsets import OffsetLookup
 from streamlog.client.metrics import ConsumerTraffic
 from streamlog.errors import ClosedError, IllegalStateError, StreamlogError
@@ -90,7 +91,8 @@ class ConsumerEngine:
         self.assigned: dict[TopicPartition, AssignedPartition] = {}
         self.filled: dict[AssignedPartition, None] = {}
         """Partitions that may have decoded records. This avoids scanning thousands of assigned partitions."""
-        self.offsets = OffsetLookup(cluster, config)
+        self.gaps = Gaps(self)
+        self.offsets = OffsetLookup(cluster, config, self.gaps)
         self.traffic = ConsumerTraffic(cluster.metrics, self, self.clock.monotonic_ms())
         self.membership: GroupMember | None = None
         self.assignment = Assignment(self)
@@ -503,6 +505,7 @@ class ConsumerEngine:
                     self.is_closed = True
                     self.backend.close()
                     self.traffic.close()
+                    self.gaps.close()
                     self._on_close()
 
     def _may_commit_after(self, exception: BaseException | None) -> bool:

@@ -27,6 +27,7 @@ from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartiti
 if TYPE_CHECKING:
     from streamlog.broker.partitions.reading import PartitionLog
     from streamlog.client.backend import Backend
+    from streamlog.client.consuming.gaps import Gaps
 
 BY_DURATION: Final = "by_duration:"
 
@@ -76,7 +77,8 @@ def checked_count(argument: str, count: object) -> int:
 class OffsetLookup:
     """Offset lookups that follow one consumer's configuration."""
 
-    def __init__(self, backend: Backend, config: ConsumerConfig) -> None:
+    def __init__(self, backend: Backend, config: ConsumerConfig, gaps: Gaps | None = None) -> None:
+        self._gaps = gaps
         self._backend = backend
         self._config = config
         self.may_find_none = config.auto_offset_reset.startswith(BY_DURATION)
@@ -159,6 +161,8 @@ class OffsetLookup:
                     partition=assigned.tp.partition,
                 )
             return False
+        if self._gaps is not None:
+            self._gaps.on_start(assigned, offset)
         assigned.seek(offset)
         assigned.reset_position = offset
         return True
@@ -187,6 +191,8 @@ class OffsetLookup:
         if self._config.auto_offset_reset == "none":
             raise error
         offset = self.reset_offset(assigned.partition)
+        if self._gaps is not None:
+            self._gaps.on_reset(assigned, error.log_start_offset or 0, offset)
         assigned.seek(UNKNOWN_OFFSET if offset is None else offset)
         assigned.is_resetting = offset is None
 

@@ -18,7 +18,7 @@ from streamlog.client.retrying import retried
 from streamlog.config import ConsumerConfig
 from streamlog.core.group import consumer_protocol
 from streamlog.core.group import group_events as events
-from streamlog.errors import ConfigError, NonEmptyGroupError
+from streamlog.errors import ConfigError, GroupIdNotFoundError, NonEmptyGroupError
 from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 
@@ -79,7 +79,9 @@ class ConsumerGroup:
         make_consumer: Callable[[ConsumerConfig], Consumer],
         on_reset: Callable[[str], None] = lambda group_id: None,
         open_outputs: Callable[[str, list[str], str | None, str | None], DeadLetters | None] | None = None,
+        on_delete: Callable[[], None] = lambda: None,
     ) -> None:
+        self._on_delete = on_delete
         self._open_outputs = open_outputs
         self._on_reset = on_reset
         self.group_id = group_id
@@ -221,8 +223,8 @@ class ConsumerGroup:
         position that `auto_offset_reset` selects.
 
         Returns:
-            The lag of each partition that has a committed offset or belongs to one of `topics`. The result is
-            empty if no topics were specified and the group has neither commits nor members.
+            The lag of every partition of `topics`, and of the topics in which the group has committed an
+            offset. It is empty if no topics were specified and the group has neither commits nor members.
         """
         self._backend.check_usable()
         with self._backend.together():
@@ -244,7 +246,7 @@ class ConsumerGroup:
             to: `"earliest"`, `"latest"`, `"timestamp:MS"` (milliseconds since the epoch), `"shift:N"`
                 (relative to the committed offset; a negative N rewinds), one offset for all partitions, or a
                 mapping from partition to offset.
-            topics: The topics to reset. Defaults to the group's topics and all partitions for which it has
+            topics: The topics to reset. Defaults to the group's topics and all topics in which it has
                 committed offsets. Ignored if `to` is a mapping.
             dry_run: Return the new offsets without committing them. This is allowed with live members.
 
@@ -282,7 +284,12 @@ class ConsumerGroup:
             GroupIdNotFoundError: The group does not exist.
         """
         self._backend.check_usable()
-        self._backend.call_group(self.group_id, events.DeleteGroup(token=0))
+        try:
+            self._backend.call_group(self.group_id, events.DeleteGroup(token=0))
+        except GroupIdNotFoundError:
+            self._on_delete()  # it may have expired
+            raise
+        self._on_delete()
         self._on_reset(self.group_id)
 
     # -- running a handler -----------------------------------------------------------------------------------
@@ -303,7 +310,8 @@ class ConsumerGroup:
 
         Records are handled at least once, and in order within each partition. Block until `stop()` is called,
         Ctrl-C is pressed or an error occurs, or, with `stop_at_end`, until all records that existed at the
-        start have been handled.
+        start have been handled. The handler runs in worker threads, with a copy of the caller's context
+        variables.
 
         Args:
             handler: A function that takes a `Record`. For coroutine functions, use `streamlog.aio`.
@@ -314,7 +322,7 @@ class ConsumerGroup:
                 also applies to records that cannot be deserialized, which are passed with key and value as
                 bytes.
             retries: How many more times to call the handler for a record after it raises an exception. The
-                worker waits meanwhile, so records stay in order.
+                later records of its partition wait meanwhile.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
                 It doubles with each retry, up to one minute.
             dead_letters: A topic for the records that still fail or cannot be deserialized, after which the

@@ -21,9 +21,6 @@ BACKOFF: Final = 0.1
 BACKOFF_MS_MAX: Final = 60_000
 """The delay stops doubling at this value. A longer initial delay stays as it is."""
 BACKOFF_SECONDS_LIMIT: Final = 86_400
-SLICE_MS: Final = 100
-"""The interval at which a waiting worker resets its poll timer and checks whether it should stop."""
-POLL_MS_MAX: Final = 1_000
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a dead letter: enough for the largest record plus the error headers."""
 
@@ -58,10 +55,6 @@ class ErrorPolicy:
     def raises(self, error: Exception) -> bool:
         """Return whether an error ends the run, once its record has no retries left."""
         return (self.on_error == "raise" and self.dead_letters is None) or not is_fault_of_record(error)
-
-    def ends_poll(self, elapsed_us: int) -> bool:
-        """Return whether a failed record should end its poll, so that retries do not hold up a rebalance."""
-        return self.retries > 0 and elapsed_us >= POLL_MS_MAX * 1000
 
     def delays_ms(self) -> Iterator[int]:
         """Yield the delay before each retry."""

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from streamlog.broker.partitions.reading import check_end_known, end_for, settled_view_of, view_of
 from streamlog.client.consuming.offsets import OffsetLookup, checked_partitions
 from streamlog.core.group import group_events as events
+from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import ConfigError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
@@ -36,7 +37,7 @@ class GroupOffsets:
         """Return each partition's lag, measured from its committed offset.
 
         Without a committed offset, the lag is measured from where `auto_offset_reset` would start. The result
-        covers all partitions of `topics`, and any other partition that has a committed offset.
+        covers all partitions of `topics`, and of any other topic that has a committed offset.
         """
         committed = self.committed()
         lags: Offsets = {}
@@ -48,15 +49,14 @@ class GroupOffsets:
             if start is None:
                 start = self._lookup.reset_offset(partition)
                 start = end if start is None else start
-            lags[tp] = max(0, end - max(start, view.log_start_offset))
+            lags[tp] = partition_lag(start, view.log_start_offset, end).lag
         return lags
 
     def _partitions(self, topics: Iterable[str], committed: Offsets) -> list[TopicPartition]:
         images = self._backend.topics
-        names = {*topics, *(tp.topic for tp in committed)}
-        counts = {name: len(images[name].partitions) for name in names if name in images}
-        own = {TopicPartition(name, number) for name in topics for number in range(counts.get(name, 0))}
-        return sorted(own | {tp for tp in committed if tp.partition < counts.get(tp.topic, 0)})
+        return partitions_read(
+            topics, committed, lambda name: len(images[name].partitions) if name in images else 0
+        )
 
     # -- resetting offsets -----------------------------------------------------------------------------------
 

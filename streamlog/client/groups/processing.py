@@ -6,7 +6,7 @@ If the handler fails, the completed records are committed, the rest are read aga
 as in `ConsumerGroup.run`. A dead letter is an output like any other. If the transaction fails, the current
 owner of the partitions reads all the records of that poll again.
 
-This extends `handling.GroupRun`. Each worker is a group member with its own thread and its own producer.
+This extends `handling.GroupRun` and `worker.Worker`. Each worker is a group member with its own thread and producer.
 
 Invariants:
  1. A record's outputs are committed together with its offset, or not at all. If one output cannot be sent,
@@ -19,23 +19,18 @@ Source: KIP-447.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from streamlog.client.consuming.consumer import Consumer
+from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.foreign_types import is_pydantic
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
-from streamlog.client.groups.handling import (
-    GroupRun,
-    StoppedDuringBackoff,
-    poll_interval_error,
-    rewind,
-    undeserializable_record,
-)
+from streamlog.client.groups.handling import GroupRun
+from streamlog.client.groups.worker import Handled, Worker, complete
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
@@ -46,7 +41,6 @@ from streamlog.errors import (
     CommitFailedError,
     ConfigError,
     DeliveryError,
-    DeserializationError,
     InvalidProducerIdMappingError,
     InvalidRecordError,
     InvalidTimestampError,
@@ -59,9 +53,9 @@ from streamlog.errors import (
 from streamlog.record import NO_OFFSET, NO_TIMESTAMP, Record
 
 if TYPE_CHECKING:
-    from contextlib import AbstractContextManager
-
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.letters import DeadLetters
+    from streamlog.client.cluster.offset_history import OffsetHistory
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
@@ -71,24 +65,12 @@ Output = tuple[Any, Any] | Record
 NO_PARTITION: Final = -1
 PAUSE_MS: Final = 50
 """The delay before a worker restarts."""
+REBALANCE_WAIT_MS: Final = 20
 _FENCED = (ProducerFencedError, InvalidProducerIdMappingError)
 _REJECTIONS = (RecordTooLargeError, InvalidRecordError, InvalidTimestampError)
 """Errors that only the broker detects, such as an oversized batch or a missing key in a compacted topic."""
 
 _names_in_use: WeakKeyDictionary[Backend, dict[str, object]] = WeakKeyDictionary()
-
-
-class _Processed(NamedTuple):
-    """The outcome of one poll, before its commit."""
-
-    records: list[Record]
-    """The records that were completed or skipped."""
-    started_us: int
-    handled_us: int
-    skipped: int
-    written: int
-    failure: BaseException | None
-    """The error that ends the run."""
 
 
 class ProcessRun(GroupRun):
@@ -108,16 +90,14 @@ class ProcessRun(GroupRun):
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
         cluster: HasSchemas,
+        history: OffsetHistory,
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}
         super().__init__(backend, group, handler, workers, policy, {**isolation, **options})
         self._backend = backend
         self.to = to
-        self._exactly_once = exactly_once
-        self._last_polled: dict[Consumer, list[Record]] = {}
-        """The records of each worker's last poll."""
-        self._singly: dict[Consumer, int] = {}
-        """The number of records each worker must retry one at a time, to isolate a rejected output."""
+        self.exactly_once = exactly_once
+        self.history = history
         self._make_producer = make_producer
         given = dict(producer_options)
         self._producer_options = {**(given.pop("config", None) or {}), **given}
@@ -132,7 +112,14 @@ class ProcessRun(GroupRun):
         """A bytes key and value need no further checks if their total size is below this."""
 
     def report(self) -> Report:
-        return self._recorder.report(has_output=True)
+        return self.recorder.report(has_output=True)
+
+    def _run_workers(self) -> None:
+        self.history.check(self._group.topics)
+        try:
+            super()._run_workers()
+        finally:
+            self.history.save()
 
     def _consume(self, consumer: Consumer) -> None:
         names, token, number = _names_in_use.setdefault(self._backend, {}), object(), 0
@@ -151,9 +138,9 @@ class ProcessRun(GroupRun):
             "key_serializer": None,
             "value_serializer": None,
         }  # the output is already serialized; see `_checked`
-        if self._exactly_once:
+        if self.exactly_once:
             own["transactional_id"] = name
-        if self._letters is not None:
+        if self.letters is not None:
             own["max_request_size"] = self._letter_bytes_max
         waiter = self._runtime.waiter()
         while True:
@@ -161,13 +148,13 @@ class ProcessRun(GroupRun):
             is_finished = False
             try:
                 with self._make_producer(self._producer_options, **own) as producer:
-                    failure = self._process_polls(consumer, producer)
+                    failure = complete(_ProcessWorker(self, consumer, producer).work())
                 is_finished = True
             except StreamlogError as error:
-                if self._stopping and isinstance(error, _FENCED):
+                if self.is_stopping and isinstance(error, _FENCED):
                     return  # the transaction was aborted, which is equivalent to stopping before it
                 may_restart = error.retriable or isinstance(error, _FENCED)
-                if self._stopping or not may_restart or isinstance(error, UnknownTopicOrPartitionError):
+                if self.is_stopping or not may_restart or isinstance(error, UnknownTopicOrPartitionError):
                     raise
             finally:
                 if consumer is not first:
@@ -181,147 +168,13 @@ class ProcessRun(GroupRun):
             consumer = self._group.consumer(**self._member_options)
             self._consumers.append(consumer)
 
-    def _process_polls(self, consumer: Consumer, producer: Producer) -> BaseException | None:
-        failure: BaseException | None = None
-        while failure is None and self._should_poll(consumer):
-            failure = self._process_poll(consumer, producer)
-        return failure
-
-    def _process_poll(self, consumer: Consumer, producer: Producer) -> BaseException | None:
-        """Process one poll in one transaction. Commit the completed records, and return any handler error."""
-        try:
-            with self._transaction(consumer, producer):
-                done = self._process(consumer, producer)
-                if not self._exactly_once:
-                    producer.flush()
-                    consumer.commit()
-        except CommitFailedError:
-            self._expelled.add(consumer)
-            return poll_interval_error(
-                consumer, self.policy.on_error
-            )  # if None, the partitions' new owner retries
-        except (TransactionAbortableError, DeliveryError) as error:
-            if isinstance(error.__cause__, _REJECTIONS):
-                return self._on_rejected(consumer, producer, error.__cause__)
-            if not self._exactly_once:
-                raise
-            return None  # the aborted records are read again
-        if done.records:
-            self._recorder.add_poll(
-                done.records, done.started_us, done.handled_us, done.skipped, done.written
-            )
-        return done.failure
-
-    def _on_rejected(self, consumer: Consumer, producer: Producer, error: Exception) -> BaseException | None:
-        """Handle output that the broker rejected by retrying the last poll one record at a time."""
-        records = self._last_polled[consumer]
-        rewind(consumer, records)  # unless an abort has already done so
-        self._singly[consumer] = len(records)
-        if len(records) > 1:
-            return None
-        failure = self._on_error_result(records[0], error)
-        if failure is None:
-            skipped_us = self._now_us()
-            try:
-                with self._transaction(consumer, producer):
-                    self._send(producer, self._letter(records[0], error))
-                    consumer.seek((records[0].topic, records[0].partition), records[0].offset + 1)
-                    if not self._exactly_once:
-                        producer.flush()
-                        consumer.commit()
-            except (CommitFailedError, TransactionAbortableError) as aborted:
-                if isinstance(aborted.__cause__, _REJECTIONS):
-                    return aborted.__cause__  # the dead letter was rejected too
-                return None  # the record is read again, and `on_error` applies again
-            self._recorder.add_poll(records, skipped_us, skipped_us, skipped=1)
-        return failure
-
-    def _transaction(self, consumer: Consumer, producer: Producer) -> AbstractContextManager[object]:
-        if not self._exactly_once:
-            return nullcontext()
-        return producer.transaction(consumer)
-
-    def _process(self, consumer: Consumer, producer: Producer) -> _Processed:
-        """Poll, handle the records and send the output.
-
-        If the handler fails, rewind to the failed record.
-        """
-        if self.to is not None:
-            backend_of(producer).buffer_of(self.to)  # a missing topic must not be blamed on a record
-        try:
-            singly = self._singly.get(consumer, 0)
-            self._last_polled[consumer] = records = self._poll(consumer, 1 if singly else None)
-            self._singly[consumer] = max(0, singly - len(records))
-        except DeserializationError as error:
-            record = undeserializable_record(error)
-            self._last_polled[consumer] = [record]
-            failure = self._on_error_result(record, error)
-            if failure is None:
-                self._send(producer, self._letter(record, error))
-                consumer.seek((record.topic, record.partition), record.offset + 1)
-            now_us = self._now_us()
-            return _Processed([record] if failure is None else [], now_us, now_us, 1, 0, failure)
-        return self._process_records(consumer, producer, records)
-
-    def _process_records(self, consumer: Consumer, producer: Producer, records: list[Record]) -> _Processed:
-        outputs: list[tuple[str, Output]] = []
-        finished, skipped, letters, failure, started_us = 0, 0, 0, None, self._now_us()
-        for record in records:
-            if self._stopping:
-                break
-            has_failed = False
-            try:
-                try:
-                    of_record = self._handled(producer, record)
-                except Exception as error:
-                    has_failed = True
-                    of_record = self._retry(consumer, partial(self._handled, producer, record), error)
-            except Exception as error:
-                failure = self._on_error_result(record, error)
-                if failure is not None:
-                    break
-                of_record = self._letter(record, error)
-                skipped, letters = skipped + 1, letters + len(of_record)
-            except StoppedDuringBackoff:
-                break
-            except BaseException as error:  # SystemExit or a cancellation: `on_error` does not apply
-                failure = error
-                break
-            if of_record is None:
-                failure = _no_topic(record)  # a programming error: `on_error` does not apply
-                break
-            outputs += of_record
-            finished += 1
-            consumer.note_alive()
-            if has_failed and self.policy.ends_poll(self._now_us() - started_us):
-                break
-        handled_us = self._now_us()
-        self._send(producer, outputs)
-        rewind(consumer, records[finished:])
-        return _Processed(
-            records[:finished], started_us, handled_us, skipped, len(outputs) - letters, failure
-        )
-
-    def _letter(self, record: Record, error: Exception) -> list[tuple[str, Output]]:
-        """Return the dead letter for a skipped record as its only output, or nothing without a topic for it."""
-        return [] if self._letters is None else [(self._letters.topic, self._letters.letter(record, error))]
-
-    def _send(self, producer: Producer, outputs: list[tuple[str, Output]]) -> None:
-        by_topic: dict[str, list[Output]] = defaultdict(list)
-        for topic, output in outputs:
-            by_topic[topic].append(output)
-        for topic, some in by_topic.items():
-            producer.send_many(topic, some)
-
-    def _handled(self, producer: Producer, record: Record) -> list[tuple[str, Output]] | None:
-        """Call the handler and return (topic, serialized output) pairs, or None if an output has no topic."""
-        result, key = self._handler(record), record.key
+    def outputs_of(self, producer: Producer, record: Record) -> list[tuple[str | None, Output]]:
+        """Call the handler and return its serialized outputs, each with its topic (None if it has none)."""
+        result, key = self.handler(record), record.key
         is_bytes = type(result) is bytes and (key is None or type(key) is bytes)
         if is_bytes and len(result) + len(key or b"") < self._plain_bytes_max:
-            return [(str(self.to), (key, result))]  # fast path
-        outputs = [self._checked(producer, record, output) for output in results_of(result)]
-        named = [(topic, output) for topic, output in outputs if topic is not None]
-        return named if len(named) == len(outputs) else None
+            return [(self.to, (key, result))]  # fast path
+        return [self._checked(producer, record, output) for output in results_of(result)]
 
     def _checked(self, producer: Producer, read: Record, result: Any) -> tuple[str | None, Output]:
         """Serialize and validate one output, and return it with its topic (None if it has none).
@@ -367,13 +220,101 @@ class ProcessRun(GroupRun):
             buffer.checked_timestamp(timestamp)
         return topic, Record(topic, partition, -1, timestamp, key, value, headers)
 
-    def _on_error_result(self, record: Record, error: Exception) -> BaseException | None:
-        """Apply `on_error`. Return the exception that ends the run, or None to skip the record."""
+
+class _ProcessWorker(Worker):
+    """A worker that commits the outputs of each poll together with its offsets."""
+
+    _run: ProcessRun
+
+    def __init__(self, run: ProcessRun, consumer: Consumer, producer: Producer) -> None:
+        super().__init__(run)
+        self.consumer, self._producer = consumer, producer
+        self._attempt = partial(run.outputs_of, producer)
+        self._outputs: dict[str, list[Output]] = defaultdict(list)
+        self._handled = Handled([], 0, 0, 0)
+        self._singly = 0
+        """The number of records to retry one at a time, to isolate a rejected output."""
+
+    async def _fetch(self, records_max: int | None) -> list[Record]:
+        """Poll, but return nothing during a cooperative rebalance, whose end would abort the transaction."""
+        records = await super()._fetch(records_max)
+        membership = engine_of(self.consumer).membership
+        if records and self._run.exactly_once and membership is not None and not membership.is_stable:
+            await self._rewind(records)
+            await self._sleep(REBALANCE_WAIT_MS)
+            return []
+        return records
+
+    def _accept(self, record: Record, result: list[tuple[str | None, Output]]) -> None:
+        if self._run.to is None and any(topic is None for topic, _ in result):
+            raise _no_topic(record)
+        for topic, output in result:
+            self._outputs[topic or ""].append(output)
+
+    async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
+        self._outputs[letters.topic].append(letters.letter(record, error))
+
+    async def _step(self) -> BaseException | None:
+        """Process one poll in one transaction."""
         try:
-            self._apply_on_error(record, error)
-        except BaseException as final:
-            return final
-        return None
+            return await self._transact(self._process_poll)
+        except (TransactionAbortableError, DeliveryError) as error:
+            if isinstance(error.__cause__, _REJECTIONS):
+                return await self._on_output_rejected(error.__cause__)
+            if not self._run.exactly_once:
+                raise
+            return self._on_aborted(error)
+
+    def _on_aborted(self, error: Exception) -> BaseException | None:
+        """Report a poll that is read again. A record that failed in it gets another attempt then."""
+        self._on_commit_rejected(len(self._handled.records), error)
+        failure = self._handled.failure
+        return None if isinstance(failure, Exception) else failure
+
+    async def _process_poll(self) -> Handled:
+        if self._run.to is not None:
+            backend_of(self._producer).buffer_of(
+                self._run.to
+            )  # a missing topic must not be blamed on a record
+        handled, rest = await self._poll_and_handle(1 if self._singly else None)
+        self._singly = max(0, self._singly - len(handled.records))
+        await self._rewind(rest)
+        return handled
+
+    async def _transact(self, handle: Callable[[], Awaitable[Handled]]) -> BaseException | None:
+        """Call `handle`, and commit its outputs and the positions. Return the error that ends the run."""
+        run, producer = self._run, self._producer
+        self._outputs.clear()
+        self._handled = Handled([], 0, 0, 0)
+        try:
+            with producer.transaction(self.consumer) if run.exactly_once else nullcontext():
+                self._handled = handled = await handle()
+                for topic, outputs in self._outputs.items():
+                    producer.send_many(topic, outputs)
+                if not run.exactly_once:
+                    producer.flush()
+                    self.consumer.commit()
+        except CommitFailedError as error:
+            return self._on_aborted(error) or self._poll_interval_error()
+        if handled.records:
+            letters = 0 if run.letters is None else handled.skipped
+            self._report(handled, sum(map(len, self._outputs.values())) - letters)
+            run.history.on_commit()
+        return handled.failure
+
+    async def _on_output_rejected(self, error: Exception) -> BaseException | None:
+        """Handle output that the broker rejected by retrying the last poll one record at a time."""
+        records = self._handled.records
+        await self._rewind(records)  # unless an abort has already done so
+        self._singly = len(records)
+        if len(records) != 1:
+            return None
+        try:
+            return await self._transact(partial(self._skip, records[0], error))
+        except TransactionAbortableError as aborted:
+            if isinstance(aborted.__cause__, _REJECTIONS):
+                return aborted.__cause__  # the dead letter was rejected too
+            return None  # the record is read again, and `on_error` applies again
 
 
 def check_process(group: object, to: object, exactly_once: object) -> None:

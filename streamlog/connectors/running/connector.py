@@ -16,7 +16,8 @@ are specific to streamlog.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextvars import ContextVar
+from contextvars import ContextVar, copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
@@ -104,10 +105,13 @@ class Connector:
         """Whether the connector should finish once it has copied all available data."""
         self.standby: Standby | None = None
         """Set in a shared directory, where only one worker runs the connector."""
-        self.refusals = Refusals(name, options)
+        self.refusals = Refusals(name, options, cluster)
+        self.missed = 0
+        """The number of input records that were deleted before a sink read them."""
         self.dead_letters = options.errors_deadletterqueue_topic_name
         self.cluster = cluster
         self._options = options
+        self._context = copy_context()
         self._runtime = runtime_of(cluster)
         self._waiter = self._runtime.waiter()
         self._log = Logger("streamlog.connectors")
@@ -154,7 +158,9 @@ class Connector:
         self._retry_ms = 0
         is_runner = self.standby is None or self.standby.lock.acquire()
         self.state = STANDBY if not is_runner else PAUSED if self.is_paused else RUNNING
-        self._thread = self._runtime.spawn(f"streamlog-connect-{self.name}", self._live)
+        self._thread = self._runtime.spawn(
+            f"streamlog-connect-{self.name}", partial(self._context.copy().run, self._live)
+        )
 
     def pause(self) -> None:
         self.is_paused = True
@@ -191,6 +197,7 @@ class Connector:
         except BaseException as error:
             self._fail(error)
         finally:
+            self.refusals.log.flush()
             if self.standby is not None:
                 self.standby.lock.release()
 
@@ -215,6 +222,7 @@ class Connector:
 
     def should_continue(self) -> bool:
         """Return whether to continue copying. Block while paused, unless asked to stop or finish."""
+        self.refusals.log.flush_if_due()
         while self.is_paused and not self.is_stopping:
             if self.is_ending and self.is_paused:  # it may have been resumed just before it was asked to end
                 return False

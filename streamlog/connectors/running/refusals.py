@@ -15,13 +15,15 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.letters import VALUE_LEFT_OUT, headers_about, own_headers
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.letters import VALUE_LEFT_OUT, LetterTopic, headers_about
 from streamlog.errors import RecordTooLargeError
 from streamlog.errors.redacting import describe_error
 from streamlog.record import NO_TIMESTAMP, Headers, Record
-from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
     from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.connectors.running.options import Options
@@ -52,11 +54,13 @@ class Refused(Exception):
 class Refusals:
     """Apply one connector's predicate, transform and error policy, and count its rejected records."""
 
-    def __init__(self, name: str, options: Options) -> None:
+    def __init__(self, name: str, options: Options, cluster: Cluster) -> None:
         self.count = 0
         self._name = name
         self._options = options
-        self._log = Logger("streamlog.connectors")
+        self.log = LimitedLog("streamlog.connectors", f"connector {name}", runtime_of(cluster).clock)
+        topic = options.errors_deadletterqueue_topic_name
+        self._letters = None if topic is None else LetterTopic(cluster, topic)
 
     @property
     def is_passthrough(self) -> bool:
@@ -112,19 +116,16 @@ class Refusals:
         self, producer: Producer | None, record: Record, error: Exception, stage: str
     ) -> SendFuture | None:
         """Log a refused record and send its dead letter. Return None if there is no dead-letter topic."""
-        self._log.log(
-            WARNING, "connector %s: a record was rejected (%s): %s", self._name, stage, describe_error(error)
-        )
-        topic = self._options.errors_deadletterqueue_topic_name
-        if topic is None or producer is None:
+        self.log.warn("rejected records", "a record was rejected (%s): %s", stage, describe_error(error))
+        if self._letters is None or producer is None:
             return None
-        about = self._about(record, error, stage)
-        value, when = record.value, None if record.timestamp == NO_TIMESTAMP else record.timestamp
+        topic, about = self._letters.topic, self._about(record, error, stage)
         if isinstance(error, RecordTooLargeError):  # the dead-letter topic would reject the value too
-            value, about = None, (*about, VALUE_LEFT_OUT)
-        headers = (*own_headers(record), *about)
+            record, about = msgspec.structs.replace(record, value=None), (*about, VALUE_LEFT_OUT)
+        letter = self._letters.dated(record, about)
+        when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
         try:
-            return producer.send(topic, value, record.key, headers=headers, timestamp=when)
+            return producer.send(topic, letter.value, letter.key, headers=letter.headers, timestamp=when)
         except RecordTooLargeError:
             return producer.send(topic, None, None, headers=(*about, VALUE_LEFT_OUT))
 

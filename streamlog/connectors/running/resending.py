@@ -1,7 +1,8 @@
 """Send dead letters back to their original topics, each at most once.
 
     group resend-TOPIC            its offsets: every earlier letter has been resent or skipped
-    topic connect-resent-TOPIC    one key for each later letter that was resent individually
+    topic connect-resent-TOPIC    one key for each later letter that was resent individually, and a copy of
+                                  each offset, because the group's offsets can expire
 
 Invariants:
  1. A letter is sent in the same transaction as the offset or the key that records it.
@@ -13,21 +14,31 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
+from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics, readable_config
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import (
     ERROR_HEADER,
     ORIGINAL_DELETED,
     VALUE_LEFT_OUT,
+    expires_by_time,
     own_headers,
 )
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
-from streamlog.errors import ConfigError, InvalidProducerEpochError, ProducerFencedError, StreamlogError
+from streamlog.client.groups.resent_copies import GROUP, copy_headers
+from streamlog.errors import (
+    AuthorizationError,
+    ConfigError,
+    InvalidProducerEpochError,
+    ProducerFencedError,
+    StreamlogError,
+)
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -39,6 +50,9 @@ BATCH_RECORDS_MAX: Final = 1_000
 RETRY_MS_MAX: Final = 500
 SCAN_RECORDS_MAX: Final = 1_000
 """Between two selected letters that are further apart than this, the consumer seeks instead of reading."""
+
+ALL_BEFORE: Final = -1
+"""The offset in the key whose value is a copy of a partition's committed offset."""
 
 Position = tuple[int, int]
 """The partition and offset of a dead letter."""
@@ -68,6 +82,10 @@ def resend(
 
     Each record is sent exactly once, even if the process is killed and the call is repeated. Letters that an
     earlier call has sent or skipped are left out.
+
+    A copy names the group that failed. `ConsumerGroup.run`, `Cluster.process`, sinks, streams applications and
+    persistent queries of other groups skip it. Other consumers do not, so a warning is logged if other groups
+    read the topic. If the topic has a retention time, the copy is stored with the current time.
 
     Args:
         cluster: The cluster that holds the topics.
@@ -149,14 +167,19 @@ class _Progress:
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self._topic_id = cluster.topic(topic).topic_id
         self.marked: set[Position] = set()
+        self._committed: dict[int, int] = {}
         # Read the keys first: a key is deleted together with the commit of an offset that covers it.
         if _marks_topic(topic) in cluster.topics:
             with _reader(cluster, _marks_topic(topic)) as consumer:
                 for record in consumer:
                     topic_id, partition, offset = msgspec.json.decode(record.key or b"")
-                    if topic_id == self._topic_id:
+                    if topic_id != self._topic_id:
+                        continue
+                    if offset == ALL_BEFORE:
+                        self._committed[partition] = int(record.value or 0)
+                    else:
                         (self.marked.add if record.value else self.marked.discard)((partition, offset))
-        self._committed = {
+        self._committed |= {
             tp.partition: offset
             for tp, offset in cluster.consumer_group(_group(topic)).offsets().items()
             if tp.topic == topic
@@ -167,6 +190,14 @@ class _Progress:
 
     def key(self, letter: Record) -> bytes:
         return msgspec.json.encode([self._topic_id, letter.partition, letter.offset])
+
+    def offset_marks(self, letters: list[Record]) -> list[tuple[bytes, bytes | None]]:
+        """Note that all letters up to these are resent, and return the records that store the offsets."""
+        self._committed |= {letter.partition: letter.offset + 1 for letter in letters}
+        return [
+            (msgspec.json.encode([self._topic_id, partition, ALL_BEFORE]), b"%d" % offset)
+            for partition, offset in self._committed.items()
+        ]
 
     def seek(self, consumer: Consumer) -> None:
         """Position a consumer of the topic after the committed offsets."""
@@ -179,7 +210,8 @@ class _Run:
 
     def __init__(self, cluster: Cluster, topic: str, to: str | None, skip: bool) -> None:
         self._cluster, self._topic, self._to, self._skip = cluster, topic, to, skip
-        self._partition_counts: dict[str, int] = {}
+        self._destinations: dict[str, _Destination | None] = {}
+        self._has_marks_topic = False
         self.topics: Counter[str] = Counter()
         self.skipped = 0
 
@@ -199,7 +231,12 @@ class _Run:
                     if (letter.partition, letter.offset) in progress.marked
                 ]
                 if done:
-                    self._commit(producer, consumer, originals, [(key, None) for key in passed])
+                    self._commit(
+                        producer,
+                        consumer,
+                        originals,
+                        [*progress.offset_marks(done), *((key, None) for key in passed)],
+                    )
                 if failure is not None:
                     raise failure
 
@@ -210,8 +247,6 @@ class _Run:
         _, originals, failure = self._restored(pending, progress)
         if failure is not None:
             raise failure
-        if pending:
-            DerivedTopics(self._cluster, [self._topic]).ensure(_marks_topic(self._topic), 1, COMPACTED)
         for start in range(0, len(pending), BATCH_RECORDS_MAX):
             batch = slice(start, start + BATCH_RECORDS_MAX)
             marks: list[tuple[bytes, bytes | None]] = [
@@ -245,20 +280,23 @@ class _Run:
         for record in originals:
             if record is not None:
                 by_topic.setdefault(record.topic, []).append(record)
+        if not self._has_marks_topic:
+            DerivedTopics(self._cluster, [self._topic]).ensure(_marks_topic(self._topic), 1, COMPACTED)
+            self._has_marks_topic = True
         with producer.transaction(consumer):
             for name, records in by_topic.items():
                 producer.send_many(name, records)
-            if marks:
-                producer.send_many(_marks_topic(self._topic), marks)
+            producer.send_many(_marks_topic(self._topic), marks)
         self.topics.update({name: len(records) for name, records in by_topic.items()})
         self.skipped += sum(record is None for record in originals)
 
-    def _partition_count(self, topic: str) -> int:
-        """Return a topic's number of partitions, or 0 if it does not exist."""
-        if topic not in self._partition_counts:
-            exists = topic in self._cluster.topics
-            self._partition_counts[topic] = len(self._cluster.topic(topic)) if exists else 0
-        return self._partition_counts[topic]
+    def _destination(self, topic: str | None) -> _Destination | None:
+        """Return a topic to send to, or None if it does not exist."""
+        if topic and topic not in self._destinations:
+            self._destinations[topic] = (
+                _Destination(self._cluster, topic) if topic in self._cluster.topics else None
+            )
+        return self._destinations.get(topic or "")
 
     def _original(self, letter: Record) -> Record:
         """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
@@ -270,31 +308,99 @@ class _Run:
         where = f"{letter.topic}-{letter.partition}@{letter.offset}"
         origin, number = about.get("topic", ""), about.get("partition", "")
         if VALUE_LEFT_OUT in letter.headers:
-            original = f"{origin}-{number}@{about.get('offset')}" if origin else "from a source connector"
+            place = f"{origin}-{number}@{about.get('offset')}" if origin else "from a source connector"
             reason = (
                 "had already been deleted" if ORIGINAL_DELETED in letter.headers else "was too large to store"
             )
             raise ConfigError(
-                f"dead letter {where} has lost its value: the original record, {original}, {reason}. "
+                f"dead letter {where} has lost its value: the original record, {place}, {reason}. "
                 "Pass skip=True (--skip) to skip it",
                 option="skip",
             )
-        count = self._partition_count(origin)
-        if not count and self._to is None:
+        destination = self._destination(origin)
+        if destination is None and self._to is None:
             what = f"came from the deleted topic {origin!r}" if origin else "has no original topic"
             raise ConfigError(
                 f"dead letter {where} {what}; pass to='topic' (--to) to choose a destination, "
                 "or skip=True (--skip) to skip it",
                 option="to",
             )
-        return Record(
-            topic=origin if count else str(self._to),
-            partition=int(number) if number.isdecimal() and int(number) < count else -1,
-            timestamp=letter.timestamp,
+        stamp = about.get("timestamp", "")
+        original = Record(
+            topic=origin if destination else str(self._to),
+            partition=int(number)
+            if destination and number.isdecimal() and int(number) < destination.partitions
+            else -1,
+            timestamp=int(stamp) if stamp.isdecimal() else letter.timestamp,
             key=letter.key,
             value=letter.value,
             headers=own_headers(letter),
         )
+        if destination is not None and about.get("offset", "").isdecimal():  # else a source never wrote it
+            return destination.copy_for(_failed_group(about), original)
+        destination = self._destination(original.topic)
+        return original if destination is None else destination.dated(original)
+
+
+class _Destination:
+    """A topic that one call of `resend` writes to."""
+
+    def __init__(self, cluster: Cluster, topic: str) -> None:
+        self._cluster, self._topic = cluster, topic
+        self.partitions = len(cluster.topic(topic))
+        self._expires = expires_by_time(cluster, topic)
+        self._is_compacted = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
+        self._checked: set[str | None] = set()
+
+    def copy_for(self, group_id: str | None, original: Record) -> Record:
+        """Return the copy of a record that the topic has had before, for the group that failed on it.
+
+        Compaction replaces the original with the copy, so in a compacted topic no group may skip the copy.
+        """
+        if group_id not in self._checked:
+            self._checked.add(group_id)
+            self._warn_of_others(group_id)
+        return self.dated(original, None if self._is_compacted else group_id)
+
+    def dated(self, original: Record, group_id: str | None = None) -> Record:
+        """Return the record to send, with a timestamp that gives it the topic's whole retention time."""
+        if group_id is None and not self._expires:
+            return original
+        now_ms = runtime_of(self._cluster).clock.wall_ms()
+        return msgspec.structs.replace(
+            original,
+            timestamp=now_ms if self._expires else original.timestamp,
+            headers=(*original.headers, *copy_headers(self._topic, group_id, original.timestamp)),
+        )
+
+    def _warn_of_others(self, group_id: str | None) -> None:
+        others = [name for name in self._cluster.groups if name != group_id and self._is_read_by(name)]
+        if len(others) <= (group_id is None):  # a sole reader is the group that failed
+            return
+        if group_id is None or self._is_compacted:
+            reason = "the topic is compacted" if self._is_compacted else "the letters name no group"
+            effect = f"All of them receive the resent records, because {reason}"
+        else:
+            effect = (
+                f"The resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
+                f"but a poll loop or a Kafka client must check the header {GROUP!r}, or it processes them twice"
+            )
+        message = "topic %r is also read by %s. %s"
+        Logger("streamlog.connectors").log(
+            WARNING, message, self._topic, ", ".join(map(repr, others)), effect
+        )
+
+    def _is_read_by(self, group_id: str) -> bool:
+        group = self._cluster.consumer_group(group_id)
+        with suppress(AuthorizationError):
+            return self._topic in {*group.topics, *(tp.topic for tp in group.offsets())}
+        return False
+
+
+def _failed_group(about: dict[str, str]) -> str | None:
+    """Return the group whose handler, application or sink wrote a letter with these error headers."""
+    connector = about.get("connector.name")
+    return about.get("group") or (connector and f"connect-{connector}") or None
 
 
 def _group(topic: str) -> str:

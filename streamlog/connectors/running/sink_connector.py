@@ -9,7 +9,7 @@ positions in the same transaction as its records receives no duplicates. Its pos
 the group's offsets only follow them.
 
 A sink that writes one file per call sets its batch size with `batch_limits`. Records are buffered here,
-uncommitted, until a limit is reached.
+uncommitted, until a limit is reached. Other sinks get batches that take them about a second (see `pacing`).
 
 Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combined into one call.
 """
@@ -17,13 +17,17 @@ Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combine
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack
-from operator import is_not
+from contextlib import ExitStack, suppress
+from operator import attrgetter, is_not
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
+from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.groups.pacing import Pacing
+from streamlog.client.groups.resent_copies import record_for
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.errors import CommitFailedError, IllegalStateError
@@ -42,6 +46,8 @@ CONVERSION: Final = "VALUE_CONVERTER"
 POLL_SECONDS: Final = 0.25
 RECORDS_MAX: Final = 2_000
 """The maximum number of records per call, for sinks that do not define `records_max`."""
+FIRST_RECORDS_MAX: Final = 8
+"""The size of a function's first batch, before its speed is known."""
 KAFKA_CONNECT: Final = "connector-consumer-"
 """The client ID prefix of Kafka Connect's sink consumers. The connector's name and a number follow it."""
 ID_CHARACTERS: Final = 12
@@ -109,6 +115,8 @@ class SinkConnector(Connector):
         self._keeps_positions = hasattr(sink, "positions")
         self._records_max = options.max_poll_records or getattr(sink, "records_max", RECORDS_MAX)
         self._consumer: Consumer | None = None
+        self._group_id = f"connect-{name}"
+        self._history = OffsetHistory(cluster, self._group_id)
         self._batch_limits: BatchLimits = getattr(sink, "batch_limits", BatchLimits(1, 1, 0))
         self._batch: list[Record] = []
         self._batch_bytes = 0
@@ -151,7 +159,7 @@ class SinkConnector(Connector):
         return stack
 
     def _group(self) -> ConsumerGroup:
-        return self.cluster.consumer_group(f"connect-{self.name}", self.topics)
+        return self.cluster.consumer_group(self._group_id, self.topics)
 
     def _place(self, tp: TopicPartition) -> str:
         """Return a partition's position key. It includes the topic ID, so a recreated topic starts over."""
@@ -172,6 +180,9 @@ class SinkConnector(Connector):
     def _work(self) -> None:
         TOPICS_READ.set(tuple(self.topics))
         with self._using_sink() as stack:
+            if not self._keeps_positions:
+                self._history.check(self.topics)
+                stack.callback(self._history.save)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
                 letters = stack.enter_context(self.cluster.producer())
@@ -199,9 +210,13 @@ class SinkConnector(Connector):
 
     def _copy(self, consumer: Consumer, letters: Producer | None) -> None:
         self._batch = []
+        pacing = Pacing(consumer.config, self._records_max, has_fixed_cost=True)
+        if not any(hasattr(self._sink, name) for name in ("records_max", "batch_limits", "reads")):
+            pacing.size = min(pacing.size, FIRST_RECORDS_MAX)
         while self.should_continue():
             is_last_poll = self.is_ending
-            found = consumer.poll(POLL_SECONDS, max_records=self._records_max)
+            found = consumer.poll(POLL_SECONDS, max_records=pacing.size)
+            self.missed += engine_of(consumer).gaps.take_count()
             if self._has_new_members:
                 self._check_members()
             is_at_end = not found and is_last_poll and self._is_at_end(consumer)
@@ -211,29 +226,45 @@ class SinkConnector(Connector):
                 self._batch = records  # retry only when it has doubled, so that the cost stays linear
                 continue
             if not records:
+                if not self._batch and engine_of(consumer).commits.has_moved:
+                    with suppress(CommitFailedError):  # no record depends on it
+                        consumer.commit()  # past transaction markers and deleted records
                 if is_at_end:
                     return
                 continue
-            self._deliver(consumer, records, letters, may_wait)
+            self._deliver(consumer, records, letters, may_wait, pacing)
         if self._batch and not self._held:  # the caller of `stop` expects the buffered records to be written
             self._write(self._batch, letters)
-            consumer.commit()
+            self._commit(consumer)
             self.succeed(len(self._batch))
 
+    def _commit(self, consumer: Consumer) -> None:
+        consumer.commit()
+        if not self._keeps_positions:
+            self._history.on_commit()
+
     def _deliver(
-        self, consumer: Consumer, records: list[Record], letters: Producer | None, may_wait: bool
+        self,
+        consumer: Consumer,
+        records: list[Record],
+        letters: Producer | None,
+        may_wait: bool,
+        pacing: Pacing,
     ) -> None:
         """Write and commit a batch, or else rewind so that its records are polled again.
 
         A retry passes the same batch if possible, so that a receiver can recognize it as a duplicate.
         """
-        self._is_retryable = not self._keeps_positions
+        self._is_retryable, now_us = not self._keeps_positions, self._runtime.clock.monotonic_us
         while True:
             try:
+                started_us = now_us()
                 if not self._write(records, letters, may_wait):
                     self._batch, self._held = records, len(records)
                     return
-                consumer.commit()
+                if not hasattr(self._sink, "batch_limits"):
+                    pacing.observe(len(records), now_us() - started_us)
+                self._commit(consumer)
                 break
             except Exception as error:
                 self._hold(consumer, self._pause_after(error))
@@ -287,7 +318,8 @@ class SinkConnector(Connector):
         refused: list[Refusal] = []
         made: list[Record] = []
         originals: list[Record] = []  # a list of pairs would trigger full garbage collections
-        decoded, undecoded = self._decoded(records, letters)
+        own = [record_for(self._group_id, record) if record.headers else record for record in records]
+        decoded, undecoded = self._decoded([record for record in own if record is not None], letters)
         for result, original in self.refusals.changed(decoded, refused):
             made.append(result)
             originals.append(original)
@@ -331,8 +363,10 @@ class SinkConnector(Connector):
         letters: Producer | None,
         may_wait: bool,
     ) -> bool:
-        ends = {(record.topic, record.partition): record.offset + 1 for record in records}
-        positions = {self._place(TopicPartition(*where)): end for where, end in ends.items()}
+        assert self._consumer is not None
+        # The batch has all polled records. The positions are also past any transaction markers that follow them.
+        partitions = [TopicPartition(*place) for place in dict.fromkeys(map(_partition_of, records))]
+        positions = {self._place(tp): self._consumer.position(tp) for tp in partitions}
         while True:
             try:
                 if may_wait:
@@ -386,6 +420,7 @@ class SinkConnector(Connector):
         self._batch = []
         self._is_retryable = False
         if self._keeps_positions:
+            consumer.seek_to_beginning()
             self._seek_to_stored(list(consumer.assignment))
             return
         for tp in consumer.assignment:
@@ -402,9 +437,9 @@ class SinkConnector(Connector):
         stored = self._sink.positions()
         for tp in partitions:
             offset = stored.get(self._place(tp))
-            if offset is None:
-                self._consumer.seek_to_beginning([tp])
-            else:
+            if offset is None and (committed := self._consumer.committed(tp)) is not None:
+                offset = min(committed, self._consumer.beginning_offsets([tp])[tp])  # a gap is reported
+            if offset is not None:
                 self._consumer.seek(tp, offset)
 
     def _is_at_end(self, consumer: Consumer) -> bool:
@@ -413,6 +448,9 @@ class SinkConnector(Connector):
             return has_assignment(consumer) and self._group().state == "Stable"
         ends = consumer.end_offsets(partitions)
         return all(consumer.position(tp) >= end for tp, end in ends.items())
+
+
+_partition_of: Final = attrgetter("topic", "partition")
 
 
 def _place_of(record: Record) -> tuple[str, int, int]:

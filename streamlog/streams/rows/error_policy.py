@@ -14,11 +14,16 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.letters import LetterTopic
+from streamlog.client.groups.resent_copies import original_of
 from streamlog.errors import ConfigError, SerializationError, StreamProcessingError
+from streamlog.errors.redacting import describe_error
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.typedefs import OnError
 
@@ -37,12 +42,16 @@ _ALLOWED: Final = "'raise', 'skip' or a callable (record, exception)"
 class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
-    def __init__(self, cluster: Cluster, on_error: OnError, dead_letters: str | None) -> None:
-        self._cluster = cluster
+    def __init__(
+        self, cluster: Cluster, application: str, on_error: OnError, dead_letters: str | None
+    ) -> None:
+        self._cluster, self.application = cluster, application
+        self.log = LimitedLog("streamlog.streams", f"application {application!r}", runtime_of(cluster).clock)
         self._on_error = on_error
         self.dead_letters = dead_letters
-        self.letters: list[tuple[Record, list[tuple[str, bytes | None]]]] = []
-        """The records to write to the dead-letter topic, each with its new headers."""
+        self._letter_topic = None if dead_letters is None else LetterTopic(cluster, dead_letters)
+        self.letters: list[Record] = []
+        """The records to write to the dead-letter topic."""
         self.culprits: dict[tuple[TopicPartition, int], tuple[Exception, str]] = {}
         """Records that failed in a batch of their own. The policy is applied when they are read again."""
         self.skipped = 0
@@ -59,6 +68,7 @@ class Faults:
     def finish_batch(self) -> None:
         """Note that the current batch has been committed."""
         self.culprits.clear()
+        self.log.flush_if_due()
 
     def check_output(self, sends: Sequence[OutputRecords]) -> None:
         """Check a task's output before it is written. A subclass may raise to fail the responsible record."""
@@ -98,19 +108,21 @@ class Faults:
         if callable(self._on_error):
             resolved(self._on_error(record, error))
         self.skipped += 1
-        if self.dead_letters is not None and has_letter:
+        self._log_skipped(
+            f"record {offset} of {partition}", step, error, self.dead_letters if has_letter else None
+        )
+        if self._letter_topic is not None and has_letter:
             about = [
                 ("topic", partition.topic),
                 ("partition", str(partition.partition)),
                 ("offset", str(offset)),
+                ("group", self.application),
                 ("step", step),
                 ("exception", type(error).__name__),
                 ("message", str(error)[:1000]),
             ]
-            own = [header for header in record.headers if not header[0].startswith(_HEADER_PREFIX)]
-            self.letters.append(
-                (record, [*own, *((_HEADER_PREFIX + name, text.encode()) for name, text in about)])
-            )
+            headers = tuple((_HEADER_PREFIX + name, text.encode()) for name, text in about)
+            self.letters.append(self._letter_topic.dated(record, headers))
 
     def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
         """Apply the error policy to a failed timer. A callable gets a record with no topic."""
@@ -126,6 +138,13 @@ class Faults:
         if callable(self._on_error):
             resolved(self._on_error(Record("", partition, NO_OFFSET, now_ms, None, None), error))
         self.skipped += 1
+        self._log_skipped(f"a timer of partition {partition}", step, error, None)
+
+    def _log_skipped(self, what: str, step: str, error: Exception, topic: str | None) -> None:
+        outcome = "is skipped" if topic is None else f"goes to {topic!r}"
+        self.log.warn(
+            "skipped records", "%s failed in %s and %s: %s", what, step, outcome, describe_error(error)
+        )
 
     def drop(self, count: int) -> None:
         self.dropped += count
@@ -146,7 +165,7 @@ class Faults:
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""
         found = self._cluster.topic(partition.topic)[partition.partition].read(offset, 1)
-        return found[0]
+        return original_of(found[0])
 
 
 def check_on_error(on_error: object) -> None:

@@ -7,6 +7,8 @@ until it is started again.
 from __future__ import annotations
 
 from contextlib import contextmanager
+from contextvars import copy_context
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from streamlog.runtime import ERROR, Logger
@@ -77,7 +79,9 @@ class ContextRun:
             raise
         unassigned = engine.readable
         try:
-            self._thread = thread = self._program.runtime.spawn(f"streamlog-{self._program.name}", self._work)
+            self._thread = thread = self._program.runtime.spawn(
+                f"streamlog-{self._program.name}", partial(copy_context().run, self._work)
+            )
             checks = 0
             while engine.readable is unassigned and (engine.restoring is not None or checks < JOIN_CHECKS):
                 checks += 1

@@ -96,7 +96,7 @@ class Engine:
         self._until = until
         self._runtime = runtime_of(cluster)
         self.clock = self._runtime.clock
-        self.faults = program.faults or Faults(cluster, program.on_error, program.dead_letters)
+        self.faults = program.faults or Faults(cluster, program.name, program.on_error, program.dead_letters)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
         self.batches_sent = self.batches_applied = 0
@@ -213,6 +213,7 @@ class Engine:
                 for fold in self._folds():
                     self._checkpoints.save(fold)
         finally:
+            self.faults.log.flush()
             self._runner.close()
             self._traffic.close()
             self._leave()
@@ -519,13 +520,9 @@ class Engine:
                 if fold.spec.source_topic is None:
                     for send in written(fold.changes(self.cluster), fold.place.topic, task.partition):
                         fold.wrote(_write(producer, send))
-        for record, headers in self.faults.letters:
+        for letter in self.faults.letters:
             producer.send(
-                self.faults.dead_letters,
-                record.value,
-                key=record.key,
-                headers=headers,
-                timestamp=record.timestamp,
+                letter.topic, letter.value, key=letter.key, headers=letter.headers, timestamp=letter.timestamp
             )
 
 

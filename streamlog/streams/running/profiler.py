@@ -156,6 +156,10 @@ class Profile:
         """End the run. The measurements no longer change."""
         self._source = self.measurements()
 
+    def add_missed(self, count: int) -> None:
+        """Record input records that were deleted before they were read."""
+        self._recorder.add_missed(count)
+
     def faults(self) -> list[int]:
         """Return the numbers of skipped, late and dropped records in committed batches."""
         with self._recorder.lock:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
+from streamlog.client.groups.resent_copies import columns_for
 from streamlog.columns import Columns
 from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition
@@ -74,7 +75,7 @@ class InputReader:
         self._ages = AgeWatch(program, cluster)
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
-            self._fields = ("key", HAS_VALUE, "timestamp")
+            self._fields = ("key", HAS_VALUE, "timestamp", "headers")
         self.buffers: dict[TopicPartition, PartitionBuffer] = {}
         self.generation = 0
         self._ahead = ReadAhead()
@@ -196,7 +197,10 @@ class InputReader:
     def _read(self, timeout: float, count_max: int) -> int:
         """Poll once, and return the number of records."""
         found = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
-        found = self._program.self_contained(found)
+        if (profile := self._program.profile) is not None:
+            profile.add_missed(engine_of(self.consumer).gaps.take_count())
+        own = [columns_for(self._program.name, columns) for columns in found]
+        found = self._program.self_contained([columns for columns in own if columns])
         if self._revoked or self.consumer.assignment != self.buffers.keys():
             found = self._without_revoked(found)
             self._reassign(found)

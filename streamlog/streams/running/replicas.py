@@ -16,6 +16,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.columns import FIELDS
 from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.tasks.checkpoint import LoggedStore
@@ -237,7 +238,7 @@ class Replicas:
                 consumer.seek(tp, self._replicas[tp.partition].next_offset)
             empty_polls = 0
             while unread:
-                found = consumer.poll_columns(1.0, fields=self._spec.format.fields)
+                found = consumer.poll_columns(1.0, fields=FIELDS)
                 for columns in found:
                     self._apply(columns, ends[TopicPartition(columns.topic, columns.partition)])
                 for tp in [tp for tp, end in unread.items() if consumer.position(tp) >= end]:
@@ -262,7 +263,7 @@ class Replicas:
         if columns.offsets[-1] >= end:
             columns = columns.between(0, bisect_left(columns.offsets, end))
         if self._spec.source_topic is not None:
-            take_rows(replica.store, columns)
+            take_rows(self._program.name, replica.store, columns)
         else:
             replica.restore(columns)
 

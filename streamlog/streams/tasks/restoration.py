@@ -8,6 +8,8 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.groups.resent_copies import columns_for
+from streamlog.columns import FIELDS
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.formats import Format
@@ -61,13 +63,11 @@ def restore(
             reader.seek(place, fold.next_offset)
             while fold.next_offset < end and not reader.at_end:
                 consumer.note_alive()  # restoring a large store can exceed the group's poll interval
-                for columns in reader.poll_columns(
-                    1.0, fields=Format.fields if topic is None else fold.store.format.fields
-                ):
+                for columns in reader.poll_columns(1.0, fields=Format.fields if topic is None else FIELDS):
                     if columns.offsets[-1] >= end:
                         columns = columns.between(0, bisect_left(columns.offsets, end))
                     if topic is not None:
-                        take_rows(fold.store, columns)
+                        take_rows(program.name, fold.store, columns)
                     else:
                         fold.restore(columns)
                     fold.grown += len(columns)
@@ -92,13 +92,15 @@ def _await_end(cluster: Cluster, place: TopicPartition) -> None:
             waiter.wait(LOOK_MS)
 
 
-def take_rows(store: Store, columns: Columns, judge: Callable[[int, Exception], None] | None = None) -> int:
+def take_rows(
+    application: str, store: Store, columns: Columns, judge: Callable[[int, Exception], None] | None = None
+) -> int:
     """Apply records from a table's source topic, and return how many were dropped for having no key.
 
     `judge` is called with the offset and the error of each record that cannot be decoded. Without it, such
     records are ignored: the application must have skipped them, or it would not have committed a later offset.
     """
-    columns = store.format.self_contained(columns)
+    columns = store.format.self_contained(columns_for(application, columns))
     keys, values, timestamps = columns.keys or [], columns.values or [], columns.timestamps or []
     offsets = columns.offsets
     missing = keys.count(None)

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import TopicPartition
+from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.partitions import total
@@ -37,6 +38,8 @@ class PartitionLag(msgspec.Struct, frozen=True, gc=False):
     end: int | None
     lag: int | None
     age_ms: int | None
+    missed: int = 0
+    """The number of records after the committed offset that have been deleted."""
 
 
 class Progress(msgspec.Struct, frozen=True):
@@ -141,16 +144,14 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
         now_ms: int,
     ) -> list[PartitionLag]:
         lags = []
-        for (topic, number), committed in sorted(offsets.items()):
-            if number >= len(states.get(topic, ())):
-                continue  # the topic was deleted
+        for tp in partitions_read((), offsets, lambda name: len(states.get(name, ()))):
+            (topic, number), committed = tp, offsets.get(tp)
             state = states[topic][number]
-            end, lag, age_ms = state.high_watermark, None, None
+            end, lag, missed, age_ms = state.high_watermark, None, 0, None
             if end is not None:
-                position = max(committed or 0, state.log_start_offset or 0)
-                lag = max(0, end - position)
-                age_ms = self._age_ms(topic, number, position, end, now_ms) if lag else 0
-            lags.append(PartitionLag(topic, number, committed, end, lag, age_ms))
+                lag, missed = partition_lag(committed, state.log_start_offset or 0, end)
+                age_ms = self._age_ms(topic, number, end - lag, end, now_ms) if lag else 0
+            lags.append(PartitionLag(topic, number, committed, end, lag, age_ms, missed))
         return lags
 
     def _age_ms(self, topic: str, number: int, offset: int, end: int, now_ms: int) -> int | None:

@@ -29,6 +29,9 @@ _BAD_WORDS: Final = ("crashed", "no leader", "failed", "unclean", "retrying")
 _WARN_WORDS: Final = (" fenced", "left the", "paused", "stopped", "no more members")
 _GOOD_WORDS: Final = ("joined the", "unfenced", "started", "resumed", "running")
 
+GAP_MS: Final = 3_600_000
+"""How long records that a group has missed count as a problem."""
+
 
 class Problem(msgspec.Struct, frozen=True):
     """Something that needs attention. `headline` and `detail` form a sentence or two."""
@@ -117,6 +120,29 @@ def _cluster_problems(cluster: ClusterSample, now_ms: int) -> Iterator[Problem]:
         yield Problem(color, headline, f". {_replication(cluster)}", "/brokers", "Brokers")
 
 
+def _gap_problems(sampler: Sampler, now_ms: int) -> Iterator[Problem]:
+    """Yield a problem for each group whose unread records were deleted, or that has recently missed some."""
+    events = sampler.events.result.events
+    recent = {
+        event.group: event for event in events if event.kind == "gap" and now_ms - event.timestamp < GAP_MS
+    }
+    for name, group in sampler.groups.result.items():
+        link = f"/group?name={quote_plus(name)}"
+        if missed := sum(partition.missed for partition in group.partitions):
+            detail = ", which were deleted before it read them."
+            yield Problem(
+                "bad", f"{visible(name, 60)} will miss {count_of(missed, 'record')}", detail, link, "Group"
+            )
+        elif name in recent:
+            yield Problem(
+                "warn",
+                f"{visible(name, 60)} has missed records",
+                _because(recent[name].message),
+                link,
+                "Group",
+            )
+
+
 def problems(sampler: Sampler, all_readers: Sequence[Reader], now_ms: int) -> list[Problem]:
     """Return what is wrong, most important first."""
     found = list(_cluster_problems(sampler.partitions.result, now_ms))
@@ -133,6 +159,7 @@ def problems(sampler: Sampler, all_readers: Sequence[Reader], now_ms: int) -> li
             found.append(
                 Problem("bad", f"Query {query.name} has failed", _because(query.error), link, "Flow")
             )
+    found += _gap_problems(sampler, now_ms)
     for slow in all_readers:
         if slow.state in ("Stalled", "Falling behind"):
             headline = f"{visible(slow.name, 60)} is {slow.state.lower()}"

@@ -256,7 +256,7 @@ def test_interrupt_during_startup_waits_for_the_started_workers(
     def handler(record: Record) -> None:
         is_handling.set()
         [run] = group._runs
-        until(lambda: run._stopping)
+        until(lambda: run.is_stopping)
         threading.Event().wait(0.05)  # long enough to expose a run that does not wait
         handled.append(record)
 
@@ -341,9 +341,9 @@ def test_handler_exceeding_max_poll_interval_raises_or_is_retried(
 
         with pytest.raises(CommitFailedError, match="increase max_poll_interval_ms"):
             run("raise")
-        assert handled == [0, 1, 2, 3] and sum(group.lag().values()) == 4
+        assert handled == [0, 1, 2] and sum(group.lag().values()) == 4
         run("skip")
-        assert handled == 3 * [0, 1, 2, 3] and sum(group.lag().values()) == 0
+        assert handled == [*3 * [0, 1, 2], 3] and sum(group.lag().values()) == 0
 
 
 def test_stop_on_any_handle_of_the_group_ends_its_runs(cluster: Cluster, filled: Topic) -> None:

@@ -10,7 +10,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog import connectors
-from streamlog.client.groups import error_policy
+from streamlog.client.groups import pacing
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.errors import (
     ConfigError,
@@ -78,9 +78,9 @@ def failing(times):
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("poll_ms_max", [0, 10**9])
-def test_record_is_retried_in_order_and_then_becomes_a_dead_letter(opened, way, poll_ms_max, monkeypatch):
-    monkeypatch.setattr(error_policy, "POLL_MS_MAX", poll_ms_max)
+@pytest.mark.parametrize("interval_ms", [0, 10**9])
+def test_record_is_retried_in_order_and_then_becomes_a_dead_letter(opened, way, interval_ms, monkeypatch):
+    monkeypatch.setattr(pacing, "INTERVAL_MS_MAX", interval_ms)
     handle, calls = failing({b"2": 2, b"3": 99})
     report = run(way, opened, handle, retries=2, dead_letters="dead")
     assert calls == [b"1", b"2", b"2", b"2", b"3", b"3", b"3", b"4"]

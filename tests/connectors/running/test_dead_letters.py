@@ -8,6 +8,7 @@ import pytest
 
 import streamlog
 from streamlog import Record, Streams, connectors
+from streamlog.client.groups.resent_copies import original_of
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
 from tests.connectors.conftest import run_and_kill, values
 
@@ -60,12 +61,9 @@ def test_resend_restores_the_original_records(cluster, refuse) -> None:
     for number in range(3):
         before = [record for record in SENT if record.partition == number]
         again = [record for record in odd if record.partition == number]
-        found = [
-            (one.key, one.value, one.timestamp, one.headers)
-            for one in cluster.topic("t")[number].read(0, 100)
-        ]
-        expected = [(one.key, one.value, one.timestamp, one.headers) for one in [*before, *again]]
-        assert found == expected
+        stored = [original_of(record) for record in cluster.topic("t")[number].read(0, 100)]
+        found = [(record.key, record.value, record.timestamp, record.headers) for record in stored]
+        assert found == [(sent.key, sent.value, sent.timestamp, sent.headers) for sent in [*before, *again]]
 
 
 def test_dead_letters_without_a_destination(cluster) -> None:

@@ -144,7 +144,7 @@ def test_dead_letters_can_be_sent_again():
             assert [letter.value for letter in letters] == [b"ms=2"] * times
             about = dict(letters[-1].headers)
             assert letters[-1].key == b"ann" and letters[-1].timestamp == 2 and about["trace"] == b"2"
-            assert about["__streams.errors.topic"] == b"clicks" and len(letters[-1].headers) == 7
+            assert about["__streams.errors.topic"] == b"clicks" and len(letters[-1].headers) == 8
             with cluster.producer() as producer:
                 letter = letters[-1]
                 producer.send(

@@ -154,3 +154,22 @@ def test_large_cluster_is_paged_and_its_flow_is_a_neighborhood(
     flow = client.json("/flow?node=topic:t07")
     assert (flow["node_count"], {node["name"] for node in flow["nodes"]}) == (71, {"t07", "t08", "g"})
     assert client.http.get("/jump?q=T07").location == "/topics/t07/messages"
+
+
+def test_records_that_were_deleted_unread_are_shown_before_and_after_the_group_resumes(tmp_path) -> None:
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        cluster.create_topic("orders", partitions=2)
+        with cluster.producer() as producer:
+            for number in range(20):
+                producer.send("orders", b"order", partition=number % 2)
+        group = cluster.consumer_group("billing", ["orders"])
+        group.reset_offsets({("orders", 0): 2})
+        cluster.topic("orders")[0].delete_records(5)
+        with client_of(cluster, str(tmp_path)) as client:
+            client.sample()
+            partitions = client.json("/group?name=billing")["partitions"]
+            assert [(row["lag"], row["missed"]) for row in partitions] == [(5, 3), (10, 0)]
+            client.page("/", "billing will miss 3 records")
+            group.run(print, stop_at_end=True)
+            client.sample()
+            client.page("/", "missed 3 records of orders-0")

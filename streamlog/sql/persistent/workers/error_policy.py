@@ -142,7 +142,12 @@ class QueryFaults(Faults):
             inputs: The topics that the query reads.
             on_commit: Receives the counts of each committed batch that had problems.
         """
-        super().__init__(cluster, "skip", None if entry is None else dead_letters_of(entry))
+        super().__init__(
+            cluster,
+            "" if entry is None else entry.name,
+            "skip",
+            None if entry is None else dead_letters_of(entry),
+        )
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
         self._policy = ErrorPolicy() if entry is None else ErrorPolicy(entry.on_error, entry.dead_letters)
         self._skipped: Problems = {}
@@ -176,6 +181,9 @@ class QueryFaults(Faults):
         super().drop_late(count, windows, stream_ms, are_kept)
         problem = Problem(count, f"stream time was {stream_ms} ms", None)
         self._skipped = combined(self._skipped, {LATE: problem})
+
+    def _log_skipped(self, what: str, step: str, error: Exception, topic: str | None) -> None:
+        """Do nothing. A query logs its first skipped record, and counts the others in its status."""
 
     def _stops(self, error: Exception) -> bool:
         return self._policy.on_error == "raise" or (

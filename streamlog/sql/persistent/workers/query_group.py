@@ -82,11 +82,8 @@ class QueryGroup:
 
     def lag(self) -> int:
         """Return the number of offsets in the inputs, including transaction markers, that are not committed."""
-        committed, cluster = self.offsets(), self.cluster
-        return sum(
-            max(0, end - max(committed.get(tp, 0), cluster.topic(tp.topic)[tp.partition].log_start_offset))
-            for tp, end in self.high_watermarks(self.inputs).items()
-        )
+        lags = self.cluster.consumer_group(self.name, self.inputs).lag()
+        return sum(lag for tp, lag in lags.items() if tp.topic in self.inputs)
 
     def wait_until_started(self) -> bool:
         """Wait briefly until a process runs the query, and return whether one does."""

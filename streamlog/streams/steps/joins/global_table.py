@@ -9,6 +9,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.columns import FIELDS
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
@@ -47,7 +48,6 @@ class GlobalTables:
     def __init__(self, cluster: Cluster, tables: list[GlobalTable], faults: Faults) -> None:
         self._faults = faults
         self.stores = {table.topic: Store(table.spec.name, table.spec.format) for table in tables}
-        self._fields = {field for table in tables for field in table.spec.format.fields}
         self._reader: Consumer | None = None
         if tables:
             self._reader = cluster.consumer(isolation_level="read_committed", enable_auto_commit=False)
@@ -64,11 +64,13 @@ class GlobalTables:
 
     def follow(self, timeout: float = 0.0) -> None:
         """Apply the records that were written since the last call."""
-        while self._reader is not None and (found := self._reader.poll_columns(timeout, fields=self._fields)):
+        while self._reader is not None and (found := self._reader.poll_columns(timeout, fields=FIELDS)):
             for columns in found:
                 place = TopicPartition(columns.topic, columns.partition)
                 judge = partial(self._judge, place)
-                self._faults.drop(take_rows(self.stores[columns.topic], columns, judge))
+                self._faults.drop(
+                    take_rows(self._faults.application, self.stores[columns.topic], columns, judge)
+                )
             timeout = 0.0
 
     def _judge(self, place: TopicPartition, offset: int, error: Exception) -> None:

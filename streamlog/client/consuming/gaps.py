@@ -1,0 +1,87 @@
+"""Report the records that a consumer never receives, because they were deleted before it read them.
+
+Counts are differences of offsets, so they include transaction markers and records removed by compaction.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streamlog.errors import StreamlogError
+from streamlog.errors.wording import plural
+from streamlog.runtime.limited_log import LimitedLog
+
+if TYPE_CHECKING:
+    from streamlog.client.consuming.assigned_partition import AssignedPartition
+    from streamlog.client.consuming.engine import ConsumerEngine
+    from streamlog.record import TopicPartition
+
+
+class Gaps:
+    """The gaps that one consumer has met.
+
+    Attributes:
+        total: The number of records that it has missed.
+    """
+
+    def __init__(self, engine: ConsumerEngine) -> None:
+        self._cluster, self._config = engine.cluster, engine.config
+        group_id = self._config.group_id
+        self._subject = "a consumer" if group_id is None else f"group {group_id!r}"
+        self._log = LimitedLog("streamlog.consumer", self._subject, engine.clock)
+        self.total = self._taken = 0
+        self._reported: dict[tuple[TopicPartition, str], int] = {}
+        """The end of the last gap, by partition and topic ID. Until a commit, a rebalance finds it again."""
+        self._topics_read: set[str] = set()
+
+    def take_count(self) -> int:
+        """Return the number of records that were missed since the last call."""
+        count, self._taken = self.total - self._taken, self.total
+        return count
+
+    def before_joining(self) -> None:
+        """Note which topics the group has read before. Later, a new group's other members may have committed."""
+        try:
+            committed = self._cluster.coordinator.committed(str(self._config.group_id), None)
+        except StreamlogError:
+            return  # joining waits for the coordinator, or reports the error
+        self._topics_read = {tp.topic for tp in committed}
+
+    def on_start(self, assigned: AssignedPartition, offset: int) -> None:
+        """Check a partition that starts at `offset` because it has no committed offset.
+
+        If the group has read the topic before, the partition was empty then, or was added later.
+        """
+        if assigned.tp.topic in self._topics_read and self._config.auto_offset_reset == "earliest":
+            self._report(assigned, 0, offset, offset)
+
+    def on_reset(self, assigned: AssignedPartition, log_start_offset: int, offset: int | None) -> None:
+        """Report that a position outside the log is about to be reset to `offset`, if that is known yet."""
+        if assigned.position < log_start_offset:
+            self._report(assigned, assigned.position, log_start_offset, offset or log_start_offset)
+        else:
+            message = "offset %d is past the end of %s, so auto_offset_reset=%r applies"
+            policy = self._config.auto_offset_reset
+            self._log.warn("offset resets", message, assigned.position, assigned.tp, policy)
+
+    def _report(self, assigned: AssignedPartition, position: int, log_start_offset: int, offset: int) -> None:
+        key = assigned.tp, assigned.partition.topic_id
+        position = max(position, self._reported.get(key, 0))
+        if position >= offset:
+            return
+        self._reported[key] = offset
+        self.total += offset - position
+        message = (
+            f"missed {plural(offset - position, 'record')} of {assigned.tp}: those before offset "
+            f"{log_start_offset} were deleted before they were read"
+        )
+        if offset > log_start_offset:
+            message += f", and auto_offset_reset={self._config.auto_offset_reset!r} skips to offset {offset}"
+        self._log.warn("partitions with missed records", "%s", message)
+        if self._config.group_id is not None:
+            self._cluster.metrics.events.add(
+                "gap", f"{self._subject} {message}", group=self._config.group_id, partitions=(assigned.tp,)
+            )
+
+    def close(self) -> None:
+        self._log.flush()

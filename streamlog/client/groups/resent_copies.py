@@ -1,0 +1,85 @@
+"""The copy that `connectors.resend` writes for a dead letter, and how the readers of its topic treat it.
+
+The copy has the original's key, value and headers, followed by these headers:
+
+    __streamlog.resent.timestamp   the original's timestamp
+    __streamlog.resent.group       the group that failed, if other groups are to skip the copy
+    __streamlog.resent.topic       the topic that the copy was written to; always the last header
+
+The headers count only in that topic. A program that forwards a copy with its headers to another topic
+therefore does not make that topic's readers skip it.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from itertools import compress
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+if TYPE_CHECKING:
+    from streamlog.columns import Columns
+    from streamlog.record import Headers, Record
+
+TIMESTAMP: Final = "__streamlog.resent.timestamp"
+GROUP: Final = "__streamlog.resent.group"
+TOPIC: Final = "__streamlog.resent.topic"
+
+handling_group: Final[ContextVar[str | None]] = ContextVar("streamlog.handling_group", default=None)
+"""The group whose worker is running in this context, for dead letters that an `on_error` function writes."""
+
+
+def copy_headers(topic: str, group_id: str | None, timestamp: int) -> Headers:
+    """Return the headers to append to a copy. Without a group, it is for every reader."""
+    group = () if group_id is None else ((GROUP, group_id.encode()),)
+    return (TIMESTAMP, b"%d" % timestamp), *group, (TOPIC, topic.encode())
+
+
+def _original(
+    topic: str, timestamp: int, headers: Headers, group_id: str | None
+) -> tuple[int, Headers] | None:
+    """Return the timestamp and headers of a record's original, or None if it is a copy for another group."""
+    if not headers or headers[-1][0] != TOPIC or headers[-1][1] != topic.encode():
+        return timestamp, headers
+    named = dict(headers)
+    if group_id is not None and named.get(GROUP) not in (None, group_id.encode()):
+        return None
+    digits = named.get(TIMESTAMP) or b""
+    own = tuple(header for header in headers if header[0] not in (TIMESTAMP, GROUP, TOPIC))
+    return int(digits) if digits.isdigit() and len(digits) < 19 else timestamp, own
+
+
+def record_for(group_id: str | None, record: Record) -> Record | None:
+    """Return a record as a group processes it, or None if it is a copy for another group.
+
+    A copy gets the timestamp and headers of its original. Without a group, no copy is left out.
+    """
+    original = _original(record.topic, record.timestamp, record.headers, group_id)
+    if original is None:
+        return None
+    timestamp, headers = original
+    return record if headers is record.headers else replace(record, timestamp=timestamp, headers=headers)
+
+
+def original_of(record: Record) -> Record:
+    """Return a copy with the timestamp and headers of its original, and any other record unchanged."""
+    return record_for(None, record) or record
+
+
+def columns_for(group_id: str, columns: Columns) -> Columns:
+    """Apply `record_for` to columns that include timestamps and headers. The result may be empty."""
+    every = columns.headers or ()
+    if not any(headers[-1][0] == TOPIC for headers in filter(None, every)):
+        return columns
+    pairs = zip(columns.timestamps or (), every, strict=True)
+    originals = [_original(columns.topic, timestamp, headers, group_id) for timestamp, headers in pairs]
+    kept = list(filter(None, originals))
+    return replace(
+        columns,
+        offsets=list(compress(columns.offsets, originals)),
+        timestamps=[timestamp for timestamp, _ in kept],
+        keys=columns.keys and list(compress(columns.keys, originals)),
+        values=columns.values and list(compress(columns.values, originals)),
+        headers=[headers for _, headers in kept],
+    )

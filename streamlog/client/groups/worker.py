@@ -1,0 +1,394 @@
+"""The loop of one group member that calls a handler for each record.
+
+    poll --> handler, retries, on_error, dead letter, for each record --> rewind the rest --> commit --> poll
+
+`ConsumerGroup.run`, `Cluster.process` and their asyncio forms all use it. It is written as coroutines so that
+it exists only once. The calls of `Worker` itself block and never suspend, so `complete` runs it in a thread.
+The asyncio subclass overrides those calls.
+
+Invariants:
+ 1. No offset is committed past a record that could not be handled or deserialized, unless `on_error` skips
+    it or its dead letter has been written.
+ 2. No record is started once the poll has taken `Pacing.interval_ms` or the group is rebalancing. The worker
+    commits and polls first. This also ends the wait before a retry, which resumes if the record is polled again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from types import CoroutineType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+
+from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.groups.pacing import Pacing
+from streamlog.client.groups.resent_copies import handling_group, record_for
+from streamlog.client.recording import HandlerRecorder
+from streamlog.errors import (
+    CommitFailedError,
+    ConfigError,
+    DeserializationError,
+    SchemaRegistryUnavailableError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.errors.redacting import describe_error
+from streamlog.errors.wording import plural
+from streamlog.record import Record, TopicPartition
+from streamlog.runtime.limited_log import LimitedLog
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.letters import DeadLetters
+    from streamlog.client.groups.error_policy import ErrorPolicy
+    from streamlog.runtime.clock import Clock
+
+POLL_SECONDS: Final = 0.25
+SLICE_MS: Final = 100
+"""The interval at which a waiting worker checks whether it should stop or rejoin."""
+WORKERS_MAX: Final = 1000
+
+T = TypeVar("T")
+
+
+class Run:
+    """The state that the workers of one call of `run` or `process` share."""
+
+    def __init__(
+        self, group_id: str, clock: Clock, handler: Callable[[Record], Any], workers: int, policy: ErrorPolicy
+    ) -> None:
+        """Raise ConfigError if `handler` or `workers` is invalid."""
+        if isinstance(workers, bool) or not isinstance(workers, int) or not 1 <= workers <= WORKERS_MAX:
+            raise ConfigError(
+                f"invalid workers={workers!r}: expected an integer from 1 to {WORKERS_MAX}",
+                option="workers",
+                value=workers,
+                allowed=f"1 to {WORKERS_MAX}",
+            )
+        if not callable(handler):
+            raise ConfigError(
+                f"handler {handler!r} is not callable",
+                option="handler",
+                value=handler,
+                allowed="a callable (record)",
+            )
+        self.group_id, self.clock, self.handler, self.policy = group_id, clock, handler, policy
+        self.letters: DeadLetters | None = None
+        self.is_stopping = False
+        self.recorder = HandlerRecorder(group_id, clock)
+        self.log = LimitedLog("streamlog.consumer", f"group {group_id!r}", clock)
+
+
+class Handled(NamedTuple):
+    """The outcome of one poll, before its commit."""
+
+    records: list[Record]
+    """The records that were completed or skipped, which are the first ones of the poll."""
+    skipped: int
+    started_us: int
+    ended_us: int
+    failure: BaseException | None = None
+    """The error that ends the run."""
+
+
+class _Retry(NamedTuple):
+    """The next attempt for a record whose handler has raised."""
+
+    offset: int
+    due_ms: int
+    later_delays_ms: Iterator[int]
+
+
+class _PollEnded(BaseException):
+    """Ends a poll at a record that is waiting for a retry."""
+
+
+class Worker:
+    """One member of a run."""
+
+    consumer: Consumer
+    awaited: tuple[type[Awaitable[Any]], ...] = ()
+    """The types of the results of the handler and `on_error` that are awaited."""
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+        self._attempt = run.handler
+        self._now_ms, self._now_us = run.clock.monotonic_ms, run.clock.monotonic_us
+        self._pacing: Pacing | None = None
+        self._until_ms = 0
+        self._done = self._skipped = 0
+        self._retries: dict[tuple[str, int], _Retry] = {}
+        self._must_repeat = False
+        """Whether the last commit was rejected, so that the worker polls again even at the end."""
+
+    # -- the calls that asyncio overrides --------------------------------------------------------------------
+
+    async def _fetch(self, records_max: int | None) -> list[Record]:
+        return self.consumer.poll(POLL_SECONDS, records_max)
+
+    async def _seek(self, partition: TopicPartition, offset: int) -> None:
+        self.consumer.seek(partition, offset)
+
+    async def _store(self, offsets: dict[TopicPartition, int] | None) -> None:
+        self.consumer.commit(offsets)
+
+    async def _is_at_end(self) -> bool:
+        return self.consumer.at_end
+
+    async def _sleep(self, ms: int) -> None:
+        engine_of(self.consumer).runtime.waiter().wait(ms)
+
+    async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
+        letters.write(record, error)
+
+    # -- polling and committing ------------------------------------------------------------------------------
+
+    async def work(self) -> BaseException | None:
+        """Handle records until the run stops or reaches the end. Return the error that ends it, if any.
+
+        The handler's error is not raised, because a coroutine would replace a StopIteration.
+        """
+        run = self._run
+        handling_group.set(run.group_id)
+        while not run.is_stopping and (self._must_repeat or not await self._is_at_end()):
+            self._must_repeat = False
+            run.log.flush_if_due()
+            if (failure := await self._step()) is not None:
+                return failure
+        return None
+
+    async def _step(self) -> BaseException | None:
+        """Handle one poll and commit the completed records, even if the handler raises."""
+        handled, rest = await self._poll_and_handle()
+        is_last = handled.failure is not None or self._run.is_stopping
+        try:
+            if not is_last:
+                await self._rewind(rest)
+        finally:
+            latest = {(record.topic, record.partition): record for record in handled.records}
+            offsets = {TopicPartition(*place): record.offset + 1 for place, record in latest.items()}
+            if offsets and await self._commit(offsets, len(handled.records)):
+                self._report(handled)
+        if self._must_repeat:
+            return handled.failure or self._poll_interval_error()
+        if not is_last and engine_of(self.consumer).commits.has_moved:
+            await self._commit(None, 0)  # past transaction markers and deleted records, so the lag reaches 0
+        return handled.failure
+
+    async def _poll_and_handle(self, records_max: int | None = None) -> tuple[Handled, list[Record]]:
+        """Poll once and handle the records. Also return those that are left, which the caller must rewind."""
+        try:
+            records = await self._fetch(records_max or (self._pacing.size if self._pacing else None))
+        except DeserializationError as error:
+            if error.record is None:
+                raise  # raised by application code, so there is no record to skip
+            return await self._skip(error.record, error), []
+        except SchemaRegistryUnavailableError as error:
+            self._run.log.warn("waits for the schema registry", "waiting for the schema registry: %s", error)
+            await self._sleep(SLICE_MS)
+            records = []
+        self._run.recorder.add_missed(engine_of(self.consumer).gaps.take_count())
+        handled = await self._handle(records)
+        return handled, records[len(handled.records) :]
+
+    async def _rewind(self, records: list[Record]) -> None:
+        """Make the next polls return records again that the last one returned."""
+        firsts = {(record.topic, record.partition): record.offset for record in reversed(records)}
+        for place, offset in firsts.items():
+            await self._seek(TopicPartition(*place), offset)
+
+    async def _commit(self, offsets: dict[TopicPartition, int] | None, count: int) -> bool:
+        """Commit the offsets of `count` records, or the positions if None. Return whether that succeeded."""
+        try:
+            await self._store(offsets)
+        except CommitFailedError as error:
+            self._on_commit_rejected(count, error)
+            return False
+        except UnknownTopicOrPartitionError:
+            pass  # a topic was deleted; the offsets of the other topics were stored
+        return True
+
+    def _on_commit_rejected(self, count: int, error: Exception) -> None:
+        self._must_repeat = True
+        if count:
+            message = "a commit was rejected, so up to %s will be handled again: %s"
+            self._run.log.warn("rejected commits", message, plural(count, "record"), error)
+
+    def _poll_interval_error(self) -> CommitFailedError | None:
+        """Return the error to raise if the member was removed because one record took too long.
+
+        The run stops because every retry of that record would time out too. This applies only if `on_error`
+        is "raise"; otherwise the member rejoins and retries.
+        """
+        membership, config = engine_of(self.consumer).membership, self.consumer.config
+        if self._run.policy.on_error != "raise" or membership is None or not membership.is_expelled:
+            return None
+        return CommitFailedError(
+            f"this worker was removed from group {config.group_id!r} because its handler spent more than "
+            f"max_poll_interval_ms={config.max_poll_interval_ms} on one record, so the records handled since "
+            "its last commit will be redelivered; increase max_poll_interval_ms, or move slow work out of the "
+            "handler",
+            group_id=config.group_id,
+        )
+
+    def _report(self, handled: Handled, written: int = 0) -> None:
+        self._run.recorder.add_poll(
+            handled.records, handled.started_us, handled.ended_us, handled.skipped, written
+        )
+
+    # -- handling --------------------------------------------------------------------------------------------
+
+    async def _handle(self, records: list[Record]) -> Handled:
+        """Handle records until none is left, one fails, or the worker has to commit (invariant 2)."""
+        config = self.consumer.config
+        pacing = self._pacing = self._pacing or Pacing(config, config.max_poll_records)
+        started_us, self._until_ms = self._now_us(), self._now_ms() + pacing.interval_ms
+        self._done = self._skipped = 0
+        failure: BaseException | None = None
+        try:
+            await self._handle_each(records)
+        except _PollEnded:
+            pass
+        except _Failed as failed:
+            failure = failed.error
+        except BaseException as error:  # SystemExit or a cancellation, to which `on_error` does not apply
+            failure = error
+        ended_us = self._now_us()
+        if records:
+            pacing.observe(self._done, ended_us - started_us)
+        return Handled(records[: self._done], self._skipped, started_us, ended_us, failure)
+
+    async def _handle_each(self, records: list[Record]) -> None:
+        run, attempt, awaited, retries = self._run, self._attempt, self.awaited, self._retries
+        now_ms, until_ms, membership = self._now_ms, self._until_ms, engine_of(self.consumer).membership
+        assert membership is not None
+        for polled in records:
+            if run.is_stopping:
+                return
+            record = record_for(run.group_id, polled) if polled.headers else polled
+            retry = retries.pop((polled.topic, polled.partition), None) if retries else None
+            if record is None:
+                result = None
+            elif retry is not None and retry.offset == record.offset:
+                result = await self._retry(record, retry)
+            else:
+                try:
+                    result = attempt(record)
+                    if awaited and isinstance(result, awaited):
+                        result = await result
+                except Exception as error:
+                    first = await self._after_error(record, error, run.policy.delays_ms())
+                    result = await self._retry(record, first)
+            if result is not None:
+                self._accept(polled, result)
+            self._done += 1
+            # `max_poll_interval_ms` applies to each record, not to the poll.
+            membership.last_poll_ms = finished_ms = now_ms()
+            if finished_ms >= until_ms or (membership.changes and membership.must_rejoin):
+                return
+
+    def _accept(self, record: Record, result: Any) -> None:
+        """Take the handler's result. An error raised here ends the run, whatever `on_error` is."""
+        if type(result) is CoroutineType:
+            result.close()  # the coroutine has not started
+            raise unawaited_error(self._run.handler)
+
+    async def _retry(self, record: Record, retry: _Retry | None) -> Any:
+        """Call the handler until it succeeds or the record is skipped. Return its result, if any."""
+        while retry is not None:
+            while (left_ms := retry.due_ms - self._now_ms()) > 0:
+                await self._sleep(min(SLICE_MS, left_ms))
+                self._end_poll_if_due(record, retry)
+            try:
+                result = self._attempt(record)
+                return await result if isinstance(result, self.awaited) else result
+            except Exception as error:
+                retry = await self._after_error(record, error, retry.later_delays_ms)
+        return None
+
+    def _end_poll_if_due(self, record: Record, retry: _Retry) -> None:
+        """Postpone a retry and raise _PollEnded if the worker has to stop or to poll first."""
+        membership = engine_of(self.consumer).membership
+        assert membership is not None
+        membership.last_poll_ms = now_ms = self._now_ms()
+        if self._run.is_stopping or now_ms >= self._until_ms or membership.must_rejoin:
+            self._retries[record.topic, record.partition] = retry
+            raise _PollEnded
+
+    async def _after_error(self, record: Record, error: Exception, delays_ms: Iterator[int]) -> _Retry | None:
+        """Return the next attempt for a record that has failed, or give up on the record and return None."""
+        delay_ms = next(delays_ms, None)
+        if delay_ms is None:
+            await self._give_up(record, error)
+            return None
+        message = "%s failed and will be retried in %g s: %s"
+        self._run.log.warn("retries", message, _place_of(record), delay_ms / 1000, describe_error(error))
+        retry = _Retry(record.offset, self._now_ms() + delay_ms, delays_ms)
+        self._end_poll_if_due(record, retry)
+        return retry
+
+    async def _give_up(self, record: Record, error: Exception) -> None:
+        """Apply `on_error` to a record that has no retries left, and write its dead letter.
+
+        Raises:
+            _Failed: The run must end.
+        """
+        run, policy = self._run, self._run.policy
+        if policy.raises(error):
+            raise _Failed(error)
+        if callable(policy.on_error):
+            try:
+                result = policy.on_error(record, error)
+                if isinstance(result, self.awaited):
+                    await result
+            except Exception as final:
+                raise _Failed(final) from None
+        place, reason = _place_of(record), describe_error(error)
+        if run.letters is not None:
+            await self._write_letter(run.letters, record, error)
+            run.log.warn("dead letters", "%s failed and goes to %r: %s", place, run.letters.topic, reason)
+        else:
+            outcome = "passed to on_error" if callable(policy.on_error) else "skipped"
+            run.log.warn("skipped records", "%s failed and was %s: %s", place, outcome, reason)
+        self._skipped += 1
+
+    async def _skip(self, polled: Record, error: Exception) -> Handled:
+        """Give up on a record that the handler cannot be given again, and move past it unless the run ends."""
+        self._skipped, record = 0, record_for(self._run.group_id, polled)
+        try:
+            if record is not None:
+                await self._give_up(record, error)
+        except _Failed as failed:
+            return Handled([], 0, 0, 0, failed.error)
+        await self._seek(TopicPartition(polled.topic, polled.partition), polled.offset + 1)
+        now_us = self._now_us()
+        return Handled([polled], self._skipped, now_us, now_us)
+
+
+class _Failed(BaseException):
+    """Carries the error that ends a run out of the worker's coroutines, which would replace a StopIteration."""
+
+    def __init__(self, error: Exception) -> None:
+        self.error = error
+
+
+def complete(coroutine: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine that never suspends, and return its result."""
+    try:
+        coroutine.send(None)
+    except StopIteration as end:
+        result: T = end.value
+        return result
+    raise AssertionError("a blocking worker never suspends")
+
+
+def unawaited_error(handler: object) -> ConfigError:
+    """Return the error for a coroutine function that was given to the blocking API."""
+    return ConfigError(
+        f"handler {handler!r:.80} is a coroutine function, which the blocking API cannot await; use a "
+        "consumer group from streamlog.aio",
+        option="handler",
+        value=handler,
+        allowed="a function (record) that returns when the record is handled",
+    )
+
+
+def _place_of(record: Record) -> str:
+    return f"record {record.offset} of {record.topic}-{record.partition}"
