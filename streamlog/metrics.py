@@ -268,7 +268,7 @@ class MetricsRegistry:
         if not tags:
             raise ValueError("remove() requires at least one tag, such as remove(topic='orders')")
         wanted = {name: str(value) for name, value in tags.items()}.items()
-        matching = [key for key, (have, _) in list(self._metrics.items()) if wanted <= have.items()]
+        matching = [key for key, (have, _) in self._metrics.copy().items() if wanted <= have.items()]
         for key in matching:
             self._metrics.pop(key, None)
         return len(matching)
@@ -284,7 +284,7 @@ class MetricsRegistry:
         """Return the current values of all metrics."""
         now_ms = self._clock.monotonic_ms()
         values: dict[str, dict[str, float]] = {}
-        for (name, _), (_, metric) in list(self._metrics.items()):
+        for (name, _), (_, metric) in self._metrics.copy().items():
             values.setdefault(name, {}).update(metric.read(now_ms))
         for collector in list(self._collectors):
             for name, attributes in collector(now_ms):

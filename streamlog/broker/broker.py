@@ -244,7 +244,7 @@ class Broker(RequestHandler):
 
     def drop_logs(self, log_ids: list[int]) -> None:
         self.deletions.doom(log_ids)
-        for key, partition in list(self.partitions.items()):
+        for key, partition in self.partitions.copy().items():
             if partition.log_id in self.deletions.doomed:
                 self.partitions.pop(key, None)
                 self._withdraw(partition)

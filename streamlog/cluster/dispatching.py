@@ -401,7 +401,7 @@ class Dispatcher:
 
     def _undecided_heads(self) -> list[Item]:
         """Remove the completed items and return the head of each queue. Called with the lock held."""
-        for key, queue in list(self.queues.items()):
+        for key, queue in self.queues.copy().items():
             for item in list(queue):
                 if item.result is None:
                     continue

@@ -142,7 +142,7 @@ def _lags(cluster: BrokerCluster) -> Iterator[tuple[str, int]]:
     running: dict[int, Broker] = {broker.id: broker for broker in peers.brokers()}
     for follower_id, follower in running.items():
         heads: dict[int, str] = {}
-        for (topic, number), replica in list(follower.partitions.items()):
+        for (topic, number), replica in follower.partitions.copy().items():
             source = running.get(replica.leader_id)
             if replica.leadership is not None or source is None or source is follower:
                 continue

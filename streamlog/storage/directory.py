@@ -640,7 +640,7 @@ _locks: weakref.WeakValueDictionary[int, ClusterDirectory | DirectoryLock] = wea
 
 def _drop_locks() -> None:
     """Close the inherited descriptors in a forked child (invariant 4). The parent keeps its locks."""
-    for descriptor, directory in list(_locks.items()):
+    for descriptor, directory in _locks.copy().items():
         directory._descriptor = -1
         os.close(descriptor)
     _locks.clear()

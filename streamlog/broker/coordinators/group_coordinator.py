@@ -215,7 +215,7 @@ class GroupCoordinator(Coordinator):
         clock = self._broker.runtime.clock
         now_ms, wall_ms = clock.monotonic_ms(), clock.wall_ms()
         topics = self._broker.metadata.image.topics
-        topic_ids = {name: image.topic_id for name, image in list(topics.items())}
+        topic_ids = {name: image.topic_id for name, image in topics.copy().items()}
         for hosted in shard.machines.values():
             # Remove the members of a killed process. Every load does this again, so it need not be written to
             # the log.

@@ -411,7 +411,7 @@ class ReplicaFetcher:
     def _serve(self, now_ms: int) -> int | None:
         if self._stopped:
             return None
-        for key, due_ms in list(self.delayed.items()):
+        for key, due_ms in self.delayed.copy().items():
             if due_ms <= now_ms:
                 self.delayed.pop(key, None)
                 self.marks[key] = None

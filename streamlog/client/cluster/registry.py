@@ -82,7 +82,7 @@ class Registry:
 
     def release_reader(self, reader: object) -> None:
         """Drop a reference to a reader, and close it if that was the last. The caller holds the lock."""
-        for key, opened in list(self.readers.items()):
+        for key, opened in self.readers.copy().items():
             if opened.backend is reader:
                 opened.count -= 1
                 if opened.count <= 0:

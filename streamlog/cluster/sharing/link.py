@@ -190,7 +190,7 @@ class Link:
         if connection is None or connection.is_blocked:
             return []
         self._has_unflushed = True
-        for number, pending in list(self._unsent.items()):
+        for number, pending in self._unsent.copy().items():
             if pending.done or (pending.sent_items is not None and _is_abandoned(pending)):
                 self._forget(number)
                 continue
@@ -374,7 +374,7 @@ class Link:
     def _fail_all(self, error: StreamlogError) -> None:
         drop_frames(error)
         with self._lock:
-            requests = list(self._requests.items())
+            requests = list(self._requests.copy().items())
             self._unsent.clear()
             self._ends.clear()
         for number, pending in requests:
