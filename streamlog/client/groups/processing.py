@@ -22,6 +22,7 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import nullcontext
 from functools import partial
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
@@ -246,7 +247,7 @@ class _ProcessWorker(Worker):
         return records
 
     def _accept(self, record: Record, result: list[tuple[str | None, Output]]) -> None:
-        if self._run.to is None and any(topic is None for topic, _ in result):
+        if self._run.to is None and not all(map(itemgetter(0), result)):
             raise _no_topic(record)
         for topic, output in result:
             self._outputs[topic or ""].append(output)

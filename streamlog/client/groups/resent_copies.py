@@ -62,6 +62,13 @@ def record_for(group_id: str | None, record: Record) -> Record | None:
     return record if headers is record.headers else replace(record, timestamp=timestamp, headers=headers)
 
 
+def records_for(group_id: str, records: list[Record]) -> list[Record]:
+    """Apply `record_for` to a list of records."""
+    if not [record for record in records if record.headers]:
+        return records
+    return [own for record in records if (own := record_for(group_id, record)) is not None]
+
+
 def original_of(record: Record) -> Record:
     """Return a copy with the timestamp and headers of its original, and any other record unchanged."""
     return record_for(None, record) or record

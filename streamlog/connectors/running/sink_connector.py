@@ -27,7 +27,7 @@ from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.pacing import Pacing
-from streamlog.client.groups.resent_copies import record_for
+from streamlog.client.groups.resent_copies import records_for
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.errors import CommitFailedError, IllegalStateError
@@ -318,8 +318,7 @@ class SinkConnector(Connector):
         refused: list[Refusal] = []
         made: list[Record] = []
         originals: list[Record] = []  # a list of pairs would trigger full garbage collections
-        own = [record_for(self._group_id, record) if record.headers else record for record in records]
-        decoded, undecoded = self._decoded([record for record in own if record is not None], letters)
+        decoded, undecoded = self._decoded(records_for(self._group_id, records), letters)
         for result, original in self.refusals.changed(decoded, refused):
             made.append(result)
             originals.append(original)

@@ -6,6 +6,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
@@ -200,6 +202,8 @@ class InputReader:
         if (profile := self._program.profile) is not None:
             profile.add_missed(engine_of(self.consumer).gaps.take_count())
         own = [columns_for(self._program.name, columns) for columns in found]
+        if HAS_VALUE in self._fields:  # no step uses the headers
+            own = [replace(columns, headers=None) for columns in own]
         found = self._program.self_contained([columns for columns in own if columns])
         if self._revoked or self.consumer.assignment != self.buffers.keys():
             found = self._without_revoked(found)
