@@ -66,7 +66,7 @@ process, 4 corruption found, 130 Ctrl-C, 141 broken pipe, 143 terminated.
 """
 
 _INVALID_COMMAND: Final = re.compile(
-    r"argument (?:COMMAND|SUBCOMMAND|command|subcommand): invalid choice: '([^']*)' \(choose from (.*)\)"
+    r"argument (?:COMMAND|SUBCOMMAND|command|subcommand): invalid choice: '([^']*)'.*? \(choose from (.*)\)"
 )
 
 PATHS: Final = ("DIR", "FILE", "COPY", "SOURCE", "TARGET")
