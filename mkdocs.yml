@@ -71,6 +71,7 @@ nav:
       - asyncio: asyncio.md
       - Streams, windows and event time: streams.md
       - Operating streams applications: streams-operations.md
+      - Deploying a change: streams-deploying.md
       - SQL:
           - Overview and pull queries: sql.md
           - Streams, tables and formats: sql-streams.md

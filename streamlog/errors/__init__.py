@@ -166,7 +166,7 @@ class StreamProcessingError(StreamlogError, RuntimeError):
 
 
 class TopologyChangedError(StreamlogError, RuntimeError):
-    """A state store contains results from a different topology."""
+    """A streams application cannot resume from its stored state. The message says why, and what to do."""
 
     store: str | None = None
 

@@ -3,8 +3,9 @@
     Streams --defines--> topology of nodes --is split into--> tasks --process--> one transaction per batch
 
 `app.py`, `stream.py`, `table.py` and `grouped.py` are the public API. `rows/` has the data types and the
-topology, `steps/` the operators, `tasks/` the per-partition state, and `running/` the engine. The package
-uses only the client API, so the same application runs on an embedded cluster and on Apache Kafka.
+topology, `steps/` the operators, `tasks/` the per-partition state, `running/` the engine, and `deployment/`
+the checks before a start. The package uses only the client API, so the same application runs on an embedded
+cluster and on Apache Kafka.
 """
 
 from streamlog.streams.app import Streams

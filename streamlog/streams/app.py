@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
     from streamlog.client.report import Report
     from streamlog.client.serde import Serde
+    from streamlog.streams.deployment.findings import Plan
     from streamlog.streams.running.background import ContextRun
     from streamlog.streams.running.description import Description
     from streamlog.streams.running.views import StoreView
@@ -289,7 +290,7 @@ class Streams(SuggestsNames):
         _check_topic(topic)
         program = self.program
         format, key_format = program.format(value, "value"), program.format(key, "key")
-        spec = StoreSpec(store or topic, format, key_format, source_topic=topic)
+        spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
         read = program.add(source(topic, format, None))
         return program.table(program.add(kept(read, spec, "table")), key_format, format)
 
@@ -404,18 +405,63 @@ class Streams(SuggestsNames):
         """Make the application stop after it has committed its current batch. Any thread may call this."""
         self.program.stop()
 
+    @property
+    def error(self) -> BaseException | None:
+        """The error that the running application is retrying, or that ended its last run in the background."""
+        return self.program.retried_error or self.program.failure
+
+    def plan(self) -> Plan:
+        """Compare the program with what its earlier versions have stored, without changing anything.
+
+        Returns:
+            The findings. If `can_run` is false, `run` would raise `TopologyChangedError`.
+
+        Example:
+            ```python
+            plan = app.plan()
+            if not plan.can_run:
+                print(plan)
+            ```
+        """
+        from streamlog.streams.running.planning import deployment_of
+
+        engine = self.program.engine
+        return deployment_of(
+            self.program, self.program.cluster, None if engine is None else engine.plans
+        ).plan()
+
+    def accept(self, name: str, *, was: str | None = None) -> None:
+        """Let the application run despite a finding of `plan`, by keeping a store or accepting a loss.
+
+        The decision is recorded, and covers only the finding as it is now.
+
+        Args:
+            name: The store or topic that the finding names. For an input topic without a finding, this accepts
+                that `reset` rebuilds stores from the records that the topic still has.
+            was: The previous name of a renamed store, whose state it takes over.
+
+        Raises:
+            IllegalStateError: The application is running, in this process or another.
+            ConfigError: There is no such finding, or it cannot be accepted.
+        """
+        from streamlog.streams.running.reset import accept_finding
+
+        accept_finding(self.program, name, was)
+
     def reset(self, store: str | None = None) -> None:
         """Delete the application's state and offsets, or rebuild one store.
 
         After a full reset, the next run reads the inputs from the beginning and writes all output again.
 
         Args:
-            store: The name of a store to rebuild immediately from all input that has been processed so far.
-                No output is written again.
+            store: The name of a store to rebuild immediately from all input that has been processed so far,
+                together with the stores that depend on it. No output is written again. The old state is kept
+                until the new one is complete.
 
         Raises:
             IllegalStateError: The application is running, in this process or another.
             ConfigError: The application computes no store with this name.
+            TopologyChangedError: The store cannot be rebuilt, because input has been deleted or timers change it.
         """
         from streamlog.streams.running.reset import reset
 

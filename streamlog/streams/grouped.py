@@ -12,7 +12,7 @@ from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.topology import Node, plain_name
+from streamlog.streams.rows.topology import Node
 from streamlog.streams.rows.windows import FinalWindows, TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregate as AnyAggregate
 from streamlog.streams.steps.aggregates import Aggregates, aggregate_with, count, reduce
@@ -210,7 +210,7 @@ class Grouped(SuggestsNames, Generic[K, V]):
         """Derive a store name from the store's contents, so that other changes to the program keep it."""
         by = "key" if self._key is None else str(self._key)
         words = f"{aggregates}-by-{by}" + (f"-{self._windows}" if self._windows else "")
-        return plain_name(words)
+        return self._of.program.topology.generated_name(words)
 
 
 def _windows_of_table(table: Table[Any, Any]) -> Windows | None:

@@ -13,7 +13,7 @@ from streamlog.backends.connecting import connect
 from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.registry import MEMORY
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
@@ -87,7 +87,13 @@ class Program:
         self.idle_timeout_ms = idle_timeout_ms
         """None selects the default."""
         self.input_delay_ms = input_delay_ms
+        self.on_retry: Callable[[str | None], None] | None = None
+        """Called with the error that a run keeps retrying, and with None once it has recovered."""
+        self.retried_error: StreamlogError | None = None
+        """The error that the current run is retrying."""
         self.topology = Topology()
+        self.settled_streams: dict[Node, Node] = {}
+        """The repartition step after each step whose keys have changed, which all later steps share."""
         self.outputs: dict[str, int | None] = {}
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
         if dead_letters is not None:
@@ -122,6 +128,11 @@ class Program:
                 if self._cluster is None:
                     self._cluster = connect(MEMORY)
         return self._cluster
+
+    @property
+    def is_query(self) -> bool:
+        """Whether it is a persistent SQL query."""
+        return self.kind == "query"
 
     @property
     def has_cluster(self) -> bool:
@@ -222,11 +233,15 @@ class Program:
 
     def open_engine(self) -> Engine:
         """Return the engine, first creating it on the application's own cluster if there is none."""
-        from streamlog.streams.running.flow import publish_flow
+        from streamlog.streams.running.flow import publish_error, publish_flow
 
         if self.engine is not None:
             return self.engine
-        engine = self.create_engine(self.cluster)
+        try:
+            engine = self.create_engine(self.cluster)
+        except TopologyChangedError as error:
+            publish_error(self, str(error))
+            raise
         try:
             publish_flow(self, engine.plans)
         except BaseException:

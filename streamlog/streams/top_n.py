@@ -13,7 +13,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
-from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, plain_name
+from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
 from streamlog.streams.rows.typedefs import (
     AggregateState,
     AnyStream,
@@ -119,7 +119,7 @@ def top_of_groups(
     store: str | None,
 ) -> AnyTable:
     """Add a top-N for each group of a stream or table. If `key` is None, the groups are the record keys."""
-    name = store or plain_name(f"top-{arguments}-of-{'key' if key is None else key}")
+    name = store or of.program.topology.generated_name(f"top-{arguments}-of-{'key' if key is None else key}")
     grouping = GroupingRule(
         key or _record_key, arguments.by, keeps_windows=getattr(of, "windows", None) is not None
     )
@@ -129,7 +129,10 @@ def top_of_groups(
 
 def top_of_stream(stream: AnyStream, arguments: TopArguments, store: str | None) -> AnyTable:
     """Add `stream.top(...)` to the topology."""
-    name, key_format = store or plain_name(f"top-{arguments}"), stream.program.key_format(None)
+    name, key_format = (
+        store or stream.program.topology.generated_name(f"top-{arguments}"),
+        stream.program.key_format(None),
+    )
     return _top(
         stream,
         GroupingRule(_all_rows, arguments.by),
@@ -173,7 +176,7 @@ def top_of_table(table: AnyTable, arguments: TopArguments, store: str | None) ->
     )
     pairs = program.table(program.add(node), table.key_format, None, table.windows)
     grouping = GroupingRule(_all_rows, ColumnFunction(by, "top"), keeps_windows=table.windows is not None)
-    name = store or plain_name(f"top-{arguments}-of-{table.node.meaning}")
+    name = store or table.program.topology.generated_name(f"top-{arguments}-of-{table.node.meaning}")
     return _top(pairs, grouping, program.key_format(None), arguments, compared, name, True, store is not None)
 
 
@@ -222,7 +225,7 @@ def distinct_of(stream: AnyStream, by: object, within: object, store: str | None
     keep_ms = None if within == "forever" else duration_ms(within, "within")
     key = None if by is None else ColumnFunction(by, "distinct")
     what = "key and value" if key is None else repr(key)
-    name = store or plain_name(f"distinct-{what}-of-{stream.node.meaning}")
+    name = store or stream.program.topology.generated_name(f"distinct-{what}-of-{stream.node.meaning}")
     grouping = GroupingRule(key or _key_or_value, keeps_ungrouped=True)
     rows = regrouped(stream, grouping, _stored_format(stream), name, with_keys=True)
 

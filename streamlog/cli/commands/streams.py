@@ -7,6 +7,8 @@ import os
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
 from streamlog.cli.arguments import Commands, Parser, add_command, add_kafka_config, whole
 from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.opening import reading
@@ -34,7 +36,11 @@ Examples:
 def add_parser(commands: Commands) -> None:
     """Add `streams` and its subcommands. The default subcommand is `list`."""
     family = add_command(
-        commands, "streams", run_list, "run, list, describe and reset streams applications", LIST_DESCRIPTION
+        commands,
+        "streams",
+        run_list,
+        "run, list, describe, plan and reset streams applications",
+        LIST_DESCRIPTION,
     )
     streams = family.add_subparsers(
         metavar="SUBCOMMAND", dest="subcommand", title="subcommands", parser_class=Parser
@@ -67,6 +73,22 @@ def add_parser(commands: Commands) -> None:
     describing.add_argument("program", metavar="PROGRAM")
     describing.add_argument("--svg", metavar="FILE", help="write a diagram of the topology to this SVG file")
 
+    planning = add_command(
+        streams,
+        "plan",
+        run_plan,
+        "check whether the applications in a Python file can resume from their stored state",
+        "Nothing is changed. The exit code is 1 if an application would refuse to run.",
+    )
+    planning.add_argument("program", metavar="PROGRAM")
+
+    accepting = add_command(
+        streams, "accept", run_accept, "keep a store or accept a loss that `streams plan` reports"
+    )
+    accepting.add_argument("program", metavar="PROGRAM")
+    accepting.add_argument("name", metavar="NAME", help="the store or topic that the finding names")
+    accepting.add_argument("--was", metavar="STORE", help="the previous name of a renamed store")
+
     reset = add_command(
         streams,
         "reset",
@@ -78,7 +100,7 @@ def add_parser(commands: Commands) -> None:
     reset.add_argument(
         "--store",
         metavar="NAME",
-        help="rebuild only this state store, immediately and without writing any output again",
+        help="rebuild only this state store and those that depend on it, without writing any output again",
     )
 
 
@@ -211,6 +233,32 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     else:
         for text in descriptions.values():
             terminal.line(str(text))
+    return 0
+
+
+def run_plan(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.cli.commands.streams_program import applications
+
+    with applications(arguments.program, arguments.dir) as found:
+        plans = [app.plan() for app in found]
+    if terminal.json:
+        terminal.document([{**msgspec.to_builtins(plan), "can_run": plan.can_run} for plan in plans])
+    else:
+        for plan in plans:
+            terminal.line(str(plan))
+    return 0 if all(plan.can_run for plan in plans) else 1
+
+
+def run_accept(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    from streamlog.cli.commands.streams_program import applications
+
+    name = arguments.name
+    with applications(arguments.program, arguments.dir) as found:
+        named = [app for app in found if any(finding.name == name for finding in app.plan().findings)]
+        reading_it = [app for app in found if any(node.topic == name for node in app.program.topology.nodes)]
+        for app in named or reading_it or found[:1]:
+            app.accept(name, was=arguments.was)
+            terminal.note(f"{app.name}: accepted {name}")
     return 0
 
 

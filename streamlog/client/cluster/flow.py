@@ -29,6 +29,7 @@ class FlowNode(msgspec.Struct, frozen=True):
         group: The consumer group whose offsets give this node's lag.
         is_internal: Whether it is a topic that streamlog manages, such as a changelog.
         steps: The steps of an application or query.
+        error: Why an application refuses to run, the error that it keeps retrying, or an empty string.
     """
 
     id: str
@@ -38,6 +39,7 @@ class FlowNode(msgspec.Struct, frozen=True):
     group: str | None = None
     is_internal: bool = False
     steps: tuple[FlowStep, ...] = ()
+    error: str = ""
 
 
 class FlowEdge(msgspec.Struct, frozen=True):
@@ -74,7 +76,7 @@ def flow_of(cluster: Cluster, produced: Iterable[tuple[str, str, int]]) -> Flow:
     stored = [
         component
         for component in components(cluster).values()
-        if component.group is None or component.group in groups
+        if component.group is None or component.group in groups or component.error
     ]
     described = {component.group for component in stored if component.kind != "group"}
     handlers = {component.name: component for component in stored if component.kind == "group"}
@@ -88,7 +90,14 @@ def flow_of(cluster: Cluster, produced: Iterable[tuple[str, str, int]]) -> Flow:
     edges: list[FlowEdge] = []
     for part in parts:
         node = FlowNode(
-            f"{part.kind}:{part.name}", part.kind, part.name, part.detail, part.group, False, part.steps
+            f"{part.kind}:{part.name}",
+            part.kind,
+            part.name,
+            part.detail,
+            part.group,
+            False,
+            part.steps,
+            part.error,
         )
         nodes[node.id] = node
         edges += [edge for edge in _edges(node.id, part) if edge.source in nodes and edge.target in nodes]

@@ -15,6 +15,7 @@ from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import backend_of
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.errors import StreamlogError
+from streamlog.errors.redacting import without_passwords
 from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
@@ -55,6 +56,8 @@ class Component(msgspec.Struct, frozen=True, kw_only=True):
     dead_letters: str | None = None
     internal: tuple[str, ...] = ()
     steps: tuple[FlowStep, ...] = ()
+    error: str = ""
+    """Why an application refuses to run, or the error that it keeps retrying."""
 
     @property
     def key(self) -> str:
@@ -62,15 +65,21 @@ class Component(msgspec.Struct, frozen=True, kw_only=True):
         return f"{self.kind}:{self.name}" if self.group is None else f"group:{self.group}"
 
 
-def publish(cluster: Cluster, component: Component) -> None:
-    """Store a description unless it is already stored. A failure is only logged."""
+def publish(cluster: Cluster, component: Component, *, error: str | None = None) -> None:
+    """Store a description unless it is already stored. A failure is only logged.
+
+    With `error`, change only that in the stored description, if there is one.
+    """
     try:
-        if components(cluster).get(component.key) == component:
+        stored = components(cluster).get(component.key)
+        if error is not None:
+            component = msgspec.structs.replace(stored or component, error=without_passwords(error))
+        if stored == component:
             return
         write_value(cluster, component.key.encode(), msgspec.json.encode(component))
-    except (StreamlogError, UnicodeError) as error:
+    except (StreamlogError, UnicodeError) as failure:
         message = "cluster.flow() may not show the topics of %s %r: %s"
-        Logger("streamlog.topics").log(INFO, message, component.kind, component.name, error)
+        Logger("streamlog.topics").log(INFO, message, component.kind, component.name, failure)
 
 
 def components(cluster: Cluster) -> dict[str, Component]:

@@ -146,6 +146,9 @@ class Faults:
             "skipped records", "%s failed in %s and %s: %s", what, step, outcome, describe_error(error)
         )
 
+    def miss(self, count: int) -> None:
+        """Take note of input records that were deleted before they were read. The consumer has logged them."""
+
     def drop(self, count: int) -> None:
         self.dropped += count
 

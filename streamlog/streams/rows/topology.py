@@ -17,6 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
@@ -76,6 +77,8 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """Creates the store, if it is not a plain `store.Store`."""
     source_topic: str | None = None
     """For a table, the topic that it is restored from. Other stores have a changelog."""
+    table_topic: str | None = None
+    """For `app.table`, its topic, even if it has a changelog."""
     join_ms: int | None = None
     """For a stream join, how long records are kept."""
     is_internal: bool = False
@@ -91,6 +94,8 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
 
 class Node:
     """One step of a program."""
+
+    arguments = ""
 
     def __init__(
         self,
@@ -177,6 +182,9 @@ class RepartitionNode(Node):
     ) -> None:
         super().__init__("move", [parent], lambda task: lambda rows: rows, detail=name, passes=ALL)
         self.name = name
+        """The name of its topic. It differs from the name in `meaning` if an earlier step has that one."""
+        self.namesakes: list[RepartitionNode] = []
+        """The later steps that asked for the same name. Earlier releases gave them all one topic."""
         self.send, self.receive = send, receive
         self.asked_partitions = partitions
         """The partition count that the program specifies, if any."""
@@ -225,9 +233,27 @@ class Topology:
     def __init__(self) -> None:
         self.nodes: list[Node] = []
         self.stores: dict[str, tuple[StoreSpec, Node]] = {}
+        self.generated_names: set[str] = set()
+        """The store names that were derived from the program, because it gave none."""
+
+    def generated_name(self, text: str) -> str:
+        """Return a store name for a description of its contents."""
+        self.generated_names.add(name := plain_name(text))
+        return name
+
+    def name_move(self, move: RepartitionNode) -> None:
+        """Give a new repartition step a topic of its own."""
+        taken = {node.name: node for node in self.nodes if isinstance(node, RepartitionNode)}
+        if (first := taken.get(move.name)) is not None:
+            first.namesakes.append(move)
+            move.name = next(
+                name for number in itertools.count(2) if (name := f"{first.name}-{number}") not in taken
+            )
 
     def add(self, node: Node) -> Node:
         """Add a node. Raise ConfigError if the name of its store is in use."""
+        if isinstance(node, RepartitionNode):
+            self.name_move(node)
         self.nodes.append(node)
         if node.store is not None:
             _, owner = self.stores.get(node.store.name, (None, None))
@@ -270,7 +296,7 @@ class Topology:
             if isinstance(node, RepartitionNode):
                 there = partitions_of.get(repartition_topic(application, node.name))
                 node.known_partitions = node.asked_partitions or there
-        self._demand()
+        self.choose_table_logs()
         counts = self._count(partitions_of)
         groups = self._group(application)
         plans = []
@@ -288,6 +314,19 @@ class Topology:
             partitions = max(counts[node] for node in nodes)
             plans.append(Subtopology(number, partitions, nodes, sources, sends))
         return plans
+
+    def choose_table_logs(self) -> None:
+        """Set the requirements of all nodes, and decide which tables are restored from their topic.
+
+        A table needs a changelog if it is repartitioned, or if its old values are used. Compaction removes those
+        from its topic while the application is stopped.
+        """
+        self._demand()
+        for spec, node in self.stores.values():
+            if spec.table_topic is not None:
+                topic = None if OLDS in node.wanted else node.parents[0].topic
+                # In place, because store views that were obtained before the run refer to the same spec.
+                msgspec.structs.force_setattr(spec, "source_topic", topic)
 
     def _demand(self) -> None:
         children: dict[Node, list[Node]] = {node: [] for node in self.nodes}

@@ -62,6 +62,12 @@ class CopartitionGroup:
 
 def copartition_groups(topology: Topology, partitions_of: Mapping[str, int]) -> list[CopartitionGroup]:
     """Return the groups of a planned topology, except those that cannot misplace a key."""
+    groups = all_groups(topology, partitions_of)
+    return [group for group in groups if group.partitions > 1 and (group.moves or len(group.placements) > 1)]
+
+
+def all_groups(topology: Topology, partitions_of: Mapping[str, int]) -> list[CopartitionGroup]:
+    """Return the groups of a planned topology."""
     origins: dict[Node, set[Node]] = {}
     stores: dict[Node, list[StoreSpec]] = {}
     members: dict[Node, frozenset[Node]] = {}
@@ -76,10 +82,9 @@ def copartition_groups(topology: Topology, partitions_of: Mapping[str, int]) -> 
         if node.meets or node.store is not None:
             united = frozenset(member for origin in origins[node] for member in members[origin])
             members.update(dict.fromkeys(united, united))
-    groups = [
+    return [
         CopartitionGroup(
             {origin: specs for origin, specs in stores.items() if origin in united}, partitions_of
         )
         for united in dict.fromkeys(members.values())
     ]
-    return [group for group in groups if group.partitions > 1 and (group.moves or len(group.placements) > 1)]

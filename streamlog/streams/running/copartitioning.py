@@ -3,7 +3,8 @@
 For each group of topics that must be co-partitioned (see `copartition_groups`):
 
  1. At the start, sample the keys of the inputs.
- 2. Repartition the inputs that do not match the others (see `input_repartition`).
+ 2. Repartition the inputs that do not match the others, or whose keys were split by added partitions (see
+    `input_repartition`).
  3. Write the repartition topics with the partitioner of the remaining inputs. If the inputs do not reveal it
     yet, choose when the first record is repartitioned.
  4. Keep checking a sample of the records that are read, and warn about misplaced keys.
@@ -25,14 +26,16 @@ import msgspec
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.streams.deployment.manifest import GROWN
 from streamlog.streams.rows.topology import Node, RepartitionNode, changelog_topic, repartition_topic
-from streamlog.streams.running.copartition_groups import CopartitionGroup, copartition_groups
+from streamlog.streams.running.copartition_groups import CopartitionGroup, all_groups, copartition_groups
 from streamlog.streams.running.decisions import Decisions
 from streamlog.streams.running.input_repartition import input_move_names, set_input_moves
 from streamlog.streams.running.key_placement import (
     CRC32,
     MURMUR2,
     SAMPLE_OFFSETS,
+    has_moved_keys,
     sample_keys,
     split_by_murmur2,
 )
@@ -92,7 +95,7 @@ class Copartitioning:
         self._decisions = restore_input_moves(program, cluster)
         self._topics = set(cluster.topics)
         groups = self._find_groups()
-        if proposals := self._input_proposals(groups):
+        if proposals := self._grown_proposals() or self._input_proposals(groups):
             if cluster.consumer_group(program.name).members():  # all members must run the same topology
                 self._decisions.catch_up()
             else:
@@ -146,14 +149,14 @@ class Copartitioning:
         topology, name = self._program.topology, self._program.name
         topics = {node.topic for node in topology.nodes if node.topic is not None}
         topics |= self._topics.intersection(repartition_topic(name, move) for move in topology.move_names)
-        partitions = {topic: len(self._cluster.topic(topic)) for topic in sorted(topics)}
+        partitions = self._partitions = {topic: len(self._cluster.topic(topic)) for topic in sorted(topics)}
         topology.plan(name, partitions)
         groups = copartition_groups(topology, partitions)
         if unsampled := sorted(
             {topic for group in groups for topic in group.placements} - self._samples.keys()
         ):
             # All rows of a table matter. Of a stream's processed records, only the latest are representative.
-            tables = {spec.source_topic for spec, _ in topology.stores.values()}
+            tables = {spec.table_topic for spec, _ in topology.stores.values()}
             self._next_offsets |= {
                 tp: offset - SAMPLE_OFFSETS
                 for tp, offset in self._committed.items()
@@ -177,7 +180,7 @@ class Copartitioning:
         """Return whether records of an origin may have reached a store before this start."""
         name = self._program.name
         if not any(
-            spec.source_topic or changelog_topic(name, spec.name) in self._topics
+            spec.table_topic or changelog_topic(name, spec.name) in self._topics
             for spec in group.stores[origin]
         ):
             return False
@@ -232,6 +235,27 @@ class Copartitioning:
             if partitions or (author and group.sources):  # only a connection can have concurrent processes
                 proposals[key] = msgspec.json.encode(InputDecision(partitions, author, now_ms)).decode()
         return proposals
+
+    def _grown_proposals(self) -> dict[str, str]:
+        """Return a decision to repartition the inputs of each group without state in which a topic has grown."""
+        topology, proposals = self._program.topology, {}
+        names = input_move_names(topology)
+        for group in all_groups(topology, self._partitions):
+            sources = group.sources
+            if group.partitions == 1 or not any(map(group.stores.get, sources)):
+                continue
+            if not any(self._is_pinned(origin, group) for origin in group.stores) and any(
+                map(self._has_grown, sources.values())
+            ):
+                decision = InputDecision({names[source]: group.partitions for source in sources}, "", 0)
+                key = f"{INPUTS}grown,{','.join(sorted(decision.partitions))}"
+                proposals[key] = msgspec.json.encode(decision).decode()
+        return proposals
+
+    def _has_grown(self, topic: str) -> bool:
+        if GROWN + self._cluster.topic(topic).topic_id in self._decisions.values:
+            return True
+        return has_moved_keys(sample_keys(self._cluster, [topic], {}), self._partitions[topic])
 
     def _sources_to_repartition(self, group: CopartitionGroup) -> list[Node]:
         """Return the inputs that do not match the group's partitioner, or that cannot be trusted to."""

@@ -48,6 +48,7 @@ def describe(program: Program) -> Description:
             for child in children[node]:
                 visit(child, depth + 1)
 
+    program.topology.choose_table_logs()
     for node in nodes:
         if not node.parents:
             visit(node, 1)

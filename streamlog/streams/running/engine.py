@@ -16,25 +16,26 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import backend_of, processing_producer, runtime_of
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import (
-    ConfigError,
     SerializationError,
     SqlError,
     StreamlogError,
-    UnknownTopicOrPartitionError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.async_calls import AsyncRunner
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.time_analysis import Timing
-from streamlog.streams.rows.topology import repartition_topic
+from streamlog.streams.rows.topology import Subtopology
 from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.garbage_collection import LARGE_RECORDS, rare_collections
 from streamlog.streams.running.metrics import EngineMetrics
 from streamlog.streams.running.output_buffer import combined
+from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
+from streamlog.streams.running.retries import Retries
 from streamlog.streams.running.scheduler import Scheduler
 from streamlog.streams.running.topics import make_computed_outputs, make_topics
 from streamlog.streams.steps.joins.global_table import GlobalTables
@@ -44,7 +45,6 @@ from streamlog.streams.tasks.intake import TakenRecords
 from streamlog.streams.tasks.progress import Progress
 from streamlog.streams.tasks.purge import TopicPurger
 from streamlog.streams.tasks.restoration import restore
-from streamlog.streams.tasks.store_signatures import check_meanings, note_meanings
 from streamlog.streams.tasks.task import OutputRecords, Task, written
 from streamlog.streams.tasks.task_time import IdleTimeouts
 from streamlog.streams.tasks.watermarks import DEFAULT_IDLE_MS
@@ -70,6 +70,10 @@ _RECORD_ERRORS: Final = (SerializationError, SqlError)
 """The library's own errors that a record can cause, and to which the error policy therefore applies."""
 
 
+class _InputChanged(Exception):
+    """An input topic has gained partitions or was recreated, so the topology must be planned again."""
+
+
 class Engine:
     """One running application on one cluster.
 
@@ -90,13 +94,17 @@ class Engine:
         until: Mapping[TopicPartition, int] | None = None,
         copartitioning: Copartitioning | None = None,
     ) -> None:
-        """Plan the topology, create its topics and join its group. `until` is where the inputs end."""
+        """Plan the topology, create its topics and join its group.
+
+        A rebuild passes `until`, where the inputs end, and the `copartitioning` of its application.
+        """
         self.program = program
         self.cluster = cluster
         self._until = until
         self._runtime = runtime_of(cluster)
         self.clock = self._runtime.clock
         self.faults = program.faults or Faults(cluster, program.name, program.on_error, program.dead_letters)
+        self.retries = Retries(program, self.clock)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
         self.batches_sent = self.batches_applied = 0
@@ -108,24 +116,17 @@ class Engine:
         """The size limit of a batch. It is reduced during the search for a record that made a batch fail."""
         idle_ms = DEFAULT_IDLE_MS if program.idle_timeout_ms is None else program.idle_timeout_ms
         self._idle = IdleTimeouts(idle_ms, idle_ms)
-        partitions = self._input_partitions()
+        self._deployment = None if copartitioning else checked_deployment(program, cluster)
         self._copartitioning = copartitioning or Copartitioning(program, cluster)
-        new = check_meanings(program, cluster)
-        self.plans = program.topology.plan(program.name, {**self._moved_partitions(), **partitions})
-        self._timing = timing = Timing(program.topology.nodes, self.plans)
-        for warning in timing.warnings():
-            Logger("streamlog.streams").log(WARNING, "application %r %s", program.name, warning)
+        self._use(plan_topology(program, cluster))
+        self._must_replan = False
         self.tasks: dict[tuple[int, int], Task] = {}
         self._timers_due: dict[tuple[int, int], list[int | None]] = {}
         """When the timers are due of the tasks that a failed batch has discarded."""
         self.restoring: Task | None = None
         self.readable: list[Task] = []
-        self._is_restored = False
-        self._record_bytes_max = make_topics(program, cluster, self.plans)
-        self._known_topics = {*program.outputs, *timing.moves}
-        note_meanings(cluster, program.name, new)
+        self._is_restored = self._has_been_assigned = False
         self._checkpoints = Checkpoints(program, cluster)
-        self._trimming = TopicPurger(cluster, timing.moves)
         self._traffic = EngineMetrics(self)
         program.profile = self._traffic.profile
         if program.disks is not None:
@@ -139,38 +140,25 @@ class Engine:
             self._runner.close()
             raise
 
-    def _input_partitions(self) -> dict[str, int]:
-        """Return the partition count of each input topic. Raise if there is none, or if one is missing."""
-        program, cluster = self.program, self.cluster
-        topics = [node.topic for node in program.topology.nodes if node.topic is not None]
-        if not topics:
-            raise ConfigError(
-                f"application {program.name!r} reads nothing; add a source with app.stream('topic') or "
-                "app.table('topic')",
-                option="topology",
-                value="no source",
-                allowed="a stream or a table",
-            )
-        topics += [table.topic for table in program.global_tables]
-        for topic in topics:
-            if topic not in cluster.topics:
-                raise UnknownTopicOrPartitionError(
-                    f"application {program.name!r} reads topic {topic!r}, which does not exist; create it "
-                    f"first with cluster.create_topic({topic!r})",
-                    topic=topic,
-                )
-        return {topic: len(cluster.topic(topic)) for topic in topics}
-
-    def _moved_partitions(self) -> dict[str, int]:
-        """Return the partition count of each repartition topic that exists already."""
-        moves = {repartition_topic(self.program.name, name) for name in self.program.topology.move_names}
-        return {topic: len(self.cluster.topic(topic)) for topic in moves.intersection(self.cluster.topics)}
+    def _use(self, plans: list[Subtopology]) -> None:
+        """Create the topics that plans need, and record them in the manifest."""
+        program, cluster, self.plans = self.program, self.cluster, plans
+        self._timing = timing = Timing(program.topology.nodes, plans)
+        for warning in timing.warnings():
+            Logger("streamlog.streams").log(WARNING, "application %r %s", program.name, warning)
+        self._record_bytes_max = make_topics(program, cluster, plans)
+        self._known_topics = {*program.outputs, *timing.moves}
+        self._trimming = TopicPurger(cluster, timing.moves)
+        if self._deployment is not None:
+            self._deployment.record(plans)
 
     def _open(self) -> None:
         program, cluster = self.program, self.cluster
         self._is_consistent = True
         """False while the tasks hold changes that are not committed."""
         self._committed: dict[TopicPartition, int] = {}
+        self._has_seeds = False
+        """Whether a table has rows that its new changelog lacks, so that a commit is due."""
         self._positions: dict[TopicPartition, tuple[int, Progress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
@@ -202,6 +190,11 @@ class Engine:
         return self._is_restored and not self._reader.is_rebalancing
 
     @property
+    def has_recovered(self) -> bool:
+        """Whether a batch has been committed since the last restart, or nothing is left to process."""
+        return bool(self._committed) or self.is_caught_up(self.ends())
+
+    @property
     def owns_all_partitions(self) -> bool:
         """Whether no other process shares the work, as of the last rebalance."""
         return self.owns_readable and len(self.tasks) == sum(plan.partitions for plan in self.plans)
@@ -214,10 +207,19 @@ class Engine:
                     self._checkpoints.save(fold)
         finally:
             self.faults.log.flush()
+            self.retries.close()
             self._runner.close()
             self._traffic.close()
             self._leave()
             self._checkpoints.close()
+        if self._deployment is not None and self._has_been_assigned and not backend_of(self.cluster).closed:
+            try:
+                self._deployment.on_stopped()
+            except StreamlogError as error:
+                message = (
+                    "application %r could not record its position, so it needs its committed offsets: %s"
+                )
+                Logger("streamlog.streams").log(WARNING, message, self.program.name, error)
 
     def _leave(self) -> None:
         self._is_restored = False
@@ -241,6 +243,11 @@ class Engine:
             key: [timer.kept_ms for timer in task.timers] for key, task in self.tasks.items() if task.timers
         }
         self.tasks, self.batches_applied = {}, self.batches_sent
+        if self._must_replan:
+            plans = plan_topology(self.program, self.cluster)
+            self._deployment = checked_deployment(self.program, self.cluster, plans)
+            self._use(plans)
+            self._must_replan, self._timers_due = False, {}
         self._open()
 
     def pause(self, ms: int) -> None:
@@ -279,7 +286,10 @@ class Engine:
     def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
         """Return whether this process has processed its partitions up to `ends`, and its repartition topics."""
         reader = self._reader
-        if not reader.buffers or reader.buffered or reader.unread(ends):
+        if not reader.buffers:  # other processes may have all partitions
+            membership = engine_of(self._consumer).membership
+            return membership is not None and membership.is_stable and not self._consumer.assignment
+        if reader.buffered or reader.unread(ends):
             return False
         return not reader.unread(reader.end_offsets(reader.buffers.keys() - ends.keys()))
 
@@ -319,7 +329,11 @@ class Engine:
         Return the number of records processed, or 1 if there were none but another call may find work.
         """
         with self._runner.active():
-            return self._step(timeout)
+            try:
+                return self._step(timeout)
+            except _InputChanged:
+                self._must_replan = True
+                return 1
 
     def _step(self, timeout: float) -> int:
         if not self._is_consistent:
@@ -338,7 +352,7 @@ class Engine:
             self._is_consistent = True
             return 1
         self._globals.follow()  # even when idle, because `app.store` reads these tables
-        if not taken and not self._is_due(wall_ms):
+        if not taken and not self._is_due(wall_ms) and not self._has_seeds:
             has_advanced = self._has_advanced()
             if has_advanced and self._scheduler.is_shared:
                 self.faults.start_batch()
@@ -418,6 +432,9 @@ class Engine:
         """
         if self.program.on_assigned is not None:
             self.program.on_assigned()
+        if self._deployment is not None and not self._deployment.on_assigned():
+            raise _InputChanged
+        self._has_been_assigned = True
         readers, disks = self._timing.readers, self.program.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
         for gone in self.tasks.keys() - wanted:
@@ -446,6 +463,7 @@ class Engine:
             for timer, kept_ms in zip(task.timers, self._timers_due.pop(key, ()), strict=False):
                 timer.resume(kept_ms)
             self.tasks[key] = task
+        self._has_seeds = any(fold.seed for fold in self._folds())
         self.readable, self._is_restored = list(self.tasks.values()), True
         if disks is not None:
             disks.keep(
@@ -496,7 +514,10 @@ class Engine:
             self._consumer.commit(self._with_progress(offsets))
         for fold in self._folds():
             fold.commit(offsets)
+        self._has_seeds = False
         self._committed |= offsets
+        if self._deployment is not None:
+            self._deployment.on_commit()
 
     def _with_progress(self, offsets: dict[TopicPartition, int]) -> dict[TopicPartition, Any]:
         """Add the progress in event time to the offsets of the partitions that are tracked."""

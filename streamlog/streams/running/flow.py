@@ -43,3 +43,13 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
         steps=tuple(steps),
     )
     publish(program.cluster, component)
+
+
+def publish_error(program: Program, error: str | None) -> None:
+    """Store why an application refuses to run or keeps retrying. Its next start clears this."""
+    if not program.is_query:  # which has a status of its own
+        publish(
+            program.cluster,
+            Component(kind=program.kind, name=program.name, group=program.name),
+            error=error or "",
+        )

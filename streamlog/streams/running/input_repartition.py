@@ -11,8 +11,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from streamlog.streams.rows.topology import Node, RepartitionNode, Topology
 from streamlog.streams.steps.repartition import moved
 
@@ -61,6 +59,7 @@ def set_input_moves(program: Program, partitions: Mapping[str, int]) -> None:
             topology.nodes.remove(inserted)
             _reconnect(topology, source, inserted)
             topology.nodes.insert(topology.nodes.index(source) + 1, inserted)
+    topology.choose_table_logs()
 
 
 def _reconnect(topology: Topology, old: Node, new: Node) -> None:
@@ -68,6 +67,3 @@ def _reconnect(topology: Topology, old: Node, new: Node) -> None:
     for node in topology.nodes:
         if old in node.parents:
             node.parents = tuple(new if parent is old else parent for parent in node.parents)
-            if node.kind == TABLE and node.store is not None:
-                # In place, because store views that were obtained before the run refer to the same spec.
-                msgspec.structs.force_setattr(node.store, "source_topic", new.topic)

@@ -71,6 +71,27 @@ class KeyPlacement:
         return len(self.keys) >= CERTAIN_KEYS and self.partitioner is not None and self.fits(self.partitioner)
 
 
+def has_moved_keys(sample: list[Columns], partitions: int) -> bool:
+    """Return whether a sample looks as if partitions were added after its first records were written.
+
+    That is so if a key is in several partitions, and one partitioner explains all keys with this or a lower
+    partition count that never decreases within a partition.
+    """
+    places = [(key, columns.partition) for columns in sample for key in columns.keys or () if key]
+    if len(set(places)) == len({key for key, _ in places}):
+        return False
+    for function in HASHES.values():
+        counts: dict[int, int] = {}
+        for key, partition in places:
+            fitting = range(counts.get(partition, partition + 1), partitions + 1)
+            counts[partition] = next((count for count in fitting if function(key) % count == partition), 0)
+            if not counts[partition]:
+                break
+        else:
+            return True
+    return False
+
+
 def sample_keys(
     cluster: Cluster, topics: Iterable[str], next_offsets: dict[TopicPartition, int]
 ) -> list[Columns]:

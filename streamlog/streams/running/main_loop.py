@@ -11,7 +11,13 @@ from weakref import WeakKeyDictionary
 
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.failures import rejection_of
-from streamlog.errors import CommitFailedError, IllegalStateError, StreamlogError, TransactionAbortableError
+from streamlog.errors import (
+    CommitFailedError,
+    IllegalStateError,
+    RebalanceInProgressError,
+    StreamlogError,
+    TransactionAbortableError,
+)
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 
 if TYPE_CHECKING:
@@ -32,8 +38,9 @@ if TYPE_CHECKING:
         def stop(self) -> None: ...
 
 
-_RETRIED_ERRORS: Final = (CommitFailedError, TransactionAbortableError)
+_RETRIED_ERRORS: Final = (CommitFailedError, RebalanceInProgressError, TransactionAbortableError)
 PAUSE_MS: Final = 50
+JOIN_PAUSE_MS: Final = 2
 SLEEP_SECONDS: Final = 60.0
 """The poll timeout of an engine that is woken explicitly."""
 
@@ -132,6 +139,8 @@ def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | 
                     if engine.are_others_caught_up(ends) and not step(engine, timeout):
                         break
                     engine.pause(PAUSE_MS)
+                elif ends and not engine.assignment:
+                    engine.pause(JOIN_PAUSE_MS)
                 if rest is not None:
                     rest(engine)
             engine.commit_positions()
@@ -183,14 +192,18 @@ def _check_no_loop(program: Program) -> None:
 def step(engine: Engine, timeout: float) -> int:
     """Process one batch. After a transient error, pause; the next call processes the batch again."""
     try:
-        return engine.step(timeout)
+        count = engine.step(timeout)
+        if engine.program.retried_error is not None and engine.has_recovered:
+            engine.retries.on_success()
     except StreamlogError as error:
         if (rejection := rejection_of(error)) is not None:
             raise rejection from None
         if not error.retriable and not isinstance(error, _RETRIED_ERRORS):
             raise
+        engine.retries.on_error(error)
         engine.pause(PAUSE_MS)
         return 1
+    return count
 
 
 class Signals:

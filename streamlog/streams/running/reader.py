@@ -199,8 +199,11 @@ class InputReader:
     def _read(self, timeout: float, count_max: int) -> int:
         """Poll once, and return the number of records."""
         found = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
-        if (profile := self._program.profile) is not None:
-            profile.add_missed(engine_of(self.consumer).gaps.take_count())
+        if missed := engine_of(self.consumer).gaps.take_count():
+            if self._program.profile is not None:
+                self._program.profile.add_missed(missed)
+            if self._program.faults is not None:
+                self._program.faults.miss(missed)
         own = [columns_for(self._program.name, columns) for columns in found]
         if HAS_VALUE in self._fields:  # no step uses the headers
             own = [replace(columns, headers=None) for columns in own]

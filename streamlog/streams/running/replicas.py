@@ -23,7 +23,7 @@ from streamlog.streams.tasks.checkpoint import LoggedStore
 from streamlog.streams.tasks.disk import Disks
 from streamlog.streams.tasks.progress import decode_progress
 from streamlog.streams.tasks.restoration import take_rows
-from streamlog.streams.tasks.store_signatures import check_meanings
+from streamlog.streams.tasks.store_signatures import check_meaning
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.task import new_store
 from streamlog.streams.tasks.watermarks import clock_key
@@ -66,6 +66,8 @@ class Replicas:
         self.cluster = cluster
         self._program, self._spec, self._is_global = program, spec, is_global
         self._runtime = runtime_of(cluster)
+        if program.engine is None:
+            program.topology.choose_table_logs()
         self.topic = program.log_topic(spec)
         self._topic_id: str | None = None
         self._tombstone_retention_ms = 0
@@ -139,7 +141,9 @@ class Replicas:
             ends = {partition.number: partition.high_watermark for partition in topic}
         if topic_id != self._topic_id:
             if self._spec.source_topic is None and topic_id != self._program.log_ids.get(self.topic):
-                check_meanings(self._program, self.cluster)  # no engine has checked this changelog
+                check_meaning(
+                    self._program, self.cluster, self._spec.name
+                )  # no engine has checked this changelog
             self._replicas, self._topic_id, self._tombstone_retention_ms = {}, topic_id, 0
         if self._spec.source_topic is None or self._is_global:
             return ends

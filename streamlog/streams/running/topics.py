@@ -14,7 +14,6 @@ from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
 from streamlog.runtime import INFO, WARNING, Logger
 from streamlog.streams.rows.topology import Subtopology, stores_topic
-from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -53,7 +52,7 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
                 f"{len(cluster.topic(topic))}, so keys would be separated from their state; call "
                 "app.reset() to recompute all state, or give the application another name"
             )
-    if meanings_of(program) or stores_topic(program.name) in existing:
+    if internal or stores_topic(program.name) in existing:
         internal[stores_topic(program.name)] = (1, COMPACTED)
     widest = max(plan.partitions for plan in plans)
     outputs = {topic: (count or widest, OUTPUT) for topic, count in program.outputs.items()}

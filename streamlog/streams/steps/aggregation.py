@@ -101,7 +101,9 @@ def close_together(program: Program, aggregate: Node) -> None:
     (first,), store, nodes = aggregate.parents, aggregate.store, program.topology.nodes
     if not isinstance(first, RepartitionNode) and store is not None:
         program.check_not_running("group_by")
-        aggregate.parents = (_move(first, store, program.aggregates[store.name]),)
+        move = _move(first, store, program.aggregates[store.name])
+        program.topology.name_move(move)
+        aggregate.parents = (move,)
         nodes.insert(nodes.index(aggregate), aggregate.parents[0])
 
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import UNNAMED
-from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable
 from streamlog.streams.steps.repartition import settled
 
@@ -64,7 +64,7 @@ def materialized(table: AnyTable) -> AnyTable:
     """Return the table, backed by a store if it does not have one yet."""
     if table.node.store is not None and not table.node.store.is_internal:
         return table
-    return kept_as(table, _default_name(table.node))
+    return kept_as(table, _default_name(table))
 
 
 def kept_as(table: AnyTable, store: str) -> AnyTable:
@@ -76,9 +76,9 @@ def kept_as(table: AnyTable, store: str) -> AnyTable:
     return program.table(node, table.key_format, format, table.windows)
 
 
-def _default_name(node: Node) -> str:
+def _default_name(of: AnyStream | AnyTable) -> str:
     """Name a store after its contents, so that unrelated changes to the program do not rename it."""
-    return plain_name(f"table-of-{node.meaning}")
+    return of.program.topology.generated_name(f"table-of-{of.node.meaning}")
 
 
 def table_of(stream: AnyStream, store: str | None, value: object) -> AnyTable:
@@ -87,6 +87,6 @@ def table_of(stream: AnyStream, store: str | None, value: object) -> AnyTable:
     program = stream.program
     format = stream.value_format if value is None else program.format(value, "value")
     format = format or program.format(UNNAMED, "value")
-    spec = StoreSpec(store or _default_name(stream.node), format.exact, stream.key_format)
+    spec = StoreSpec(store or _default_name(stream), format.exact, stream.key_format)
     node = program.add(kept(stream.node, spec, "to_table", format is stream.value_format and format.is_named))
     return program.table(node, stream.key_format, format)

@@ -60,7 +60,14 @@ def moved(stream: AnyStream, partitions: int | None = None, name: str | None = N
 
 def settled(stream: AnyStream) -> AnyStream:
     """Return the stream with equal keys in one partition, repartitioning it if its keys were changed."""
-    return moved(stream) if stream.is_moved else stream
+    if not stream.is_moved:
+        return stream
+    known = stream.program.settled_streams
+    if stream.node not in known:
+        known[stream.node] = moved(stream).node
+    elif isinstance(move := known[stream.node], RepartitionNode):
+        move.namesakes.append(move)
+    return stream.program.stream(known[stream.node], stream.key_format, stream.value_format)
 
 
 def _default_name(stream: AnyStream) -> str:

@@ -83,13 +83,15 @@ class LoggedStore:
     """A task's store and its position in its log, which is a changelog or a table's source topic."""
 
     __slots__ = (
-        *("spec", "store", "place", "large_values"),
+        *("spec", "store", "place", "large_values", "seed"),
         *("next_offset", "until_offset", "grown", "ages", "time_ms", "made_ms", "_last", "_expired_offset"),
     )
 
     def __init__(self, spec: StoreSpec, store: Any, place: TopicPartition) -> None:
         self.spec, self.store, self.place = spec, store, place
         self.large_values = LargeValues()
+        self.seed: list[ChangelogRecords] = []
+        """The rows of a table that were loaded from its topic, and that its new changelog lacks."""
         self.next_offset = 0
         self.until_offset = 0
         """The end of the log when the store was last restored."""
@@ -110,6 +112,8 @@ class LoggedStore:
     def changes(self, cluster: Cluster) -> list[ChangelogRecords]:
         """Return the records to write to the changelog for the current batch. Call this once per batch."""
         changes: list[ChangelogRecords] = self.store.changes()
+        if self.seed:
+            changes, self.seed = [*self.seed, *changes], []
         if self.spec.format.is_small:
             return changes
         limit = partial(_message_bytes_max, cluster, self.place.topic)

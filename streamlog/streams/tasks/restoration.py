@@ -8,12 +8,15 @@ from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.columns import FIELDS
 from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
+from streamlog.streams.tasks.checkpoint import BLOCK_RECORDS, Checkpoints, LoggedStore
 
 LOOK_MS: Final = 10
 
@@ -37,8 +40,13 @@ def restore(
     """Fill a task's stores. A store that is already filled catches up with what other processes have written.
 
     A table without a changelog is read from its source topic, up to the committed offset. `first_offsets` has
-    that offset for the partitions that the consumer has already read past it.
+    that offset for the partitions that the consumer has already read past it. So is a table whose changelog is still
+    empty, because an earlier version did not need one.
     """
+
+    def committed(place: TopicPartition) -> int:
+        return first_offsets[place] if place in first_offsets else int(consumer.position(place))
+
     folds = task.folds
     for node in task.plan.nodes:
         if node.store is None:
@@ -49,34 +57,60 @@ def restore(
         fold = folds[node.store.name] = before or LoggedStore(node.store, task.store(node.store), place)
         if topic is None:
             _await_end(cluster, place)
-        with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
-            reader.assign([place])
-            first = reader.beginning_offsets([place])[place]
-            if topic is None:
-                end = reader.end_offsets([place])[place]
-            else:
-                end = first_offsets[place] if place in first_offsets else consumer.position(place)
-            if before is None:
-                fold.next_offset = checkpoints.load(fold, first, end)
-            fold.next_offset = max(first, fold.next_offset)
-            fold.until_offset = end
-            reader.seek(place, fold.next_offset)
-            while fold.next_offset < end and not reader.at_end:
-                consumer.note_alive()  # restoring a large store can exceed the group's poll interval
-                for columns in reader.poll_columns(1.0, fields=Format.fields if topic is None else FIELDS):
-                    if columns.offsets[-1] >= end:
-                        columns = columns.between(0, bisect_left(columns.offsets, end))
-                    if topic is not None:
-                        take_rows(program.name, fold.store, columns)
-                    else:
-                        fold.restore(columns)
-                    fold.grown += len(columns)
-                    for offset, timestamp in zip(columns.offsets, columns.timestamps or [], strict=True):
-                        if timestamp > fold.time_ms:
-                            fold.note_age(offset, timestamp)
-                fold.next_offset = reader.position(place)
-            fold.next_offset = max(fold.next_offset, end)
+        until = None if topic is None else committed(place)
+        _read_log(program, cluster, fold, consumer, checkpoints if before is None else None, until)
+        source = node.parents[0].topic if node.store.table_topic and topic is None else None
+        if (
+            source is not None
+            and fold.time_ms < 0
+            and (until := committed(TopicPartition(source, task.partition)))
+        ):
+            table = LoggedStore(node.store, fold.store, TopicPartition(source, task.partition))
+            _read_log(program, cluster, table, consumer, checkpoints, until)
+            fold.seed = list(fold.store.records(BLOCK_RECORDS))
     return folds
+
+
+def _read_log(
+    program: Program,
+    cluster: Cluster,
+    fold: LoggedStore,
+    consumer: Consumer,
+    checkpoints: Checkpoints | None,
+    until: int | None,
+) -> None:
+    """Apply a changelog up to its end, or a table's topic up to the offset `until`."""
+    place, undecodable = fold.place, list[Exception]()
+    with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
+        reader.assign([place])
+        first = reader.beginning_offsets([place])[place]
+        end = reader.end_offsets([place])[place] if until is None else until
+        if checkpoints is not None:
+            fold.next_offset = checkpoints.load(fold, first, end)
+        fold.next_offset = max(first, fold.next_offset)
+        fold.until_offset = end
+        reader.seek(place, fold.next_offset)
+        while fold.next_offset < end and not reader.at_end:
+            consumer.note_alive()  # restoring a large store can exceed the group's poll interval
+            for columns in reader.poll_columns(1.0, fields=Format.fields if until is None else FIELDS):
+                if columns.offsets[-1] >= end:
+                    columns = columns.between(0, bisect_left(columns.offsets, end))
+                if until is None:
+                    fold.restore(columns)
+                else:
+                    take_rows(program.name, fold.store, columns, lambda _, error: undecodable.append(error))
+                fold.grown += len(columns)
+                for offset, timestamp in zip(columns.offsets, columns.timestamps or [], strict=True):
+                    if timestamp > fold.time_ms:
+                        fold.note_age(offset, timestamp)
+            fold.next_offset = reader.position(place)
+        fold.next_offset = max(fold.next_offset, end)
+    if undecodable:
+        Logger("streamlog.streams").log(
+            WARNING,
+            "application %r loads table %r without %s of %s that cannot be decoded. The first error: %s",
+            *(program.name, fold.spec.name, plural(len(undecodable), "record"), place, undecodable[0]),
+        )
 
 
 def _await_end(cluster: Cluster, place: TopicPartition) -> None:

@@ -3,7 +3,8 @@
     <application>-stores     store name -> signature, such as "stream('clicks', ...) → ..."
 
 A signature lists the steps from the sources to the store. Functions appear by name, so a change inside a
-function is not detected. Keys that contain a colon are not store names; see `running.decisions`.
+function is not detected. Keys that contain a colon are not store names; see `running.decisions` and
+`deployment.manifest`.
 """
 
 from __future__ import annotations
@@ -34,45 +35,37 @@ def meanings_of(program: Program) -> dict[str, str]:
     return signatures
 
 
+def stored_entries(cluster: Cluster, application: str) -> dict[str, str]:
+    """Return the latest value of each key in an application's stores topic, which need not exist."""
+    topic = stores_topic(application)
+    if topic not in cluster.topics:
+        return {}
+    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as reader:
+        reader.assign([(topic, 0)])
+        reader.seek_to_beginning()
+        latest = {record.key: record.value for record in reader}
+    return {key.decode(): value.decode() for key, value in latest.items() if key and value is not None}
+
+
 def recorded(cluster: Cluster, application: str) -> dict[str, str]:
     """Return the recorded signature of each store whose changelog still exists."""
-    topics = cluster.topics
-    if stores_topic(application) not in topics:
-        return {}
-    latest: dict[str, str] = {}
-    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as reader:
-        reader.assign([(stores_topic(application), 0)])
-        reader.seek_to_beginning()
-        for record in reader:
-            name = (record.key or b"").decode()
-            latest.pop(name, None)
-            if record.value is not None:
-                latest[name] = record.value.decode()
-    return {name: text for name, text in latest.items() if changelog_topic(application, name) in topics}
+    topics, entries = set(cluster.topics), stored_entries(cluster, application)
+    return {name: text for name, text in entries.items() if changelog_topic(application, name) in topics}
 
 
-def check_meanings(program: Program, cluster: Cluster) -> dict[str, str]:
-    """Compare the program's signatures with the recorded ones, and return those of new stores.
-
-    Raises:
-        TopologyChangedError: A store was computed by different steps, or its rebuild did not finish.
-    """
-    signatures = meanings_of(program)
-    stored = recorded(cluster, program.name) if signatures else {}
-    for name, signature in signatures.items():
-        previous = stored.get(name, signature)
-        if previous != signature:
-            problem = (
-                "is incomplete because its reset was interrupted"
-                if previous == UNFINISHED
-                else f"was computed by a different program: {_difference(previous, signature)}"
-            )
-            raise TopologyChangedError(
-                f"store {name!r} of application {program.name!r} {problem}; call app.reset({name!r}) to "
-                "rebuild it from its inputs, or rename the store",
-                store=name,
-            )
-    return {name: signature for name, signature in signatures.items() if name not in stored}
+def check_meaning(program: Program, cluster: Cluster, name: str) -> None:
+    """Raise TopologyChangedError if a store that is about to be read was computed by different steps."""
+    signature = meanings_of(program)[name]
+    previous = recorded(cluster, program.name).get(name, signature)
+    if previous != signature:
+        problem = (
+            "is incomplete because its reset was interrupted"
+            if previous == UNFINISHED
+            else f"was computed by a different program: {difference(previous, signature)}"
+        )
+        raise TopologyChangedError(
+            f"store {name!r} of application {program.name!r} {problem}; see app.plan()", store=name
+        )
 
 
 def note_meanings(
@@ -103,7 +96,7 @@ def unused(program: Program) -> list[str]:
     return sorted(stored.keys() - program.topology.stores.keys())
 
 
-def _difference(previous: str, current: str) -> str:
+def difference(previous: str, current: str) -> str:
     """Describe the first step in which two signatures differ."""
     steps = zip(previous.split(THEN), current.split(THEN), strict=False)
     old, new = next(

@@ -159,6 +159,15 @@ def problems(sampler: Sampler, all_readers: Sequence[Reader], now_ms: int) -> li
             found.append(
                 Problem("bad", f"Query {query.name} has failed", _because(query.error), link, "Flow")
             )
+    for node in components.nodes.values():
+        if node.error:
+            detail, link = (
+                f": {visible(' '.join(node.error.split()), 600)}",
+                f"/flow?node={quote_plus(node.id)}",
+            )
+            found.append(
+                Problem("bad", f"Application {visible(node.name, 60)} needs attention", detail, link, "Flow")
+            )
     found += _gap_problems(sampler, now_ms)
     for slow in all_readers:
         if slow.state in ("Stalled", "Falling behind"):

@@ -158,3 +158,16 @@ def test_report_includes_failed_workers_and_warns_about_killed_ones(tmp_path, ca
     (report,) = combined_reports(str(tmp_path), 3, Terminal())
     assert report.records == 10
     assert "incomplete: 1 of 3 worker processes" in capsys.readouterr().err
+
+
+def test_plan_stops_a_deployment_until_the_change_is_accepted(cli, program):
+    assert cli("streams", "describe", program).code == 0
+    with streamlog.open("data") as cluster:
+        send(cluster, range(7))
+    assert cli("streams", "run", program, "--stop-at-end").code == 0
+    assert cli("streams", "plan", program)[:2] == (0, b"application 'shop' can run\n")
+    Path("edited.py").write_text(PROGRAM.replace(".flat_map(", ".filter(bool).flat_map("))
+    refused = cli("streams", "plan", "edited.py")
+    assert refused.code == 1 and "streamlog streams accept PROGRAM words" in refused.text
+    assert cli("streams", "accept", "edited.py", "words").code == 0
+    assert [plan["can_run"] for plan in cli("streams", "plan", "edited.py", "--json").json] == [True]

@@ -8,10 +8,12 @@ from pathlib import Path
 import pytest
 
 import streamlog
+from benchmarks.kafka_brokers import kafka_brokers
 from streamlog import Cluster, Streams, TopicPartition, col, count, sum_, tumbling
 from streamlog.client.cluster.derived_topics import EVENT_TIME, readable_config
+from streamlog.errors import TopologyChangedError
 from streamlog.streams import Table
-from tests.integration.kafka.broker import PASSWORDS
+from tests.integration.kafka.broker import LIGHT, PASSWORDS
 from tests.streams.partitioned_joins import NUMBERS, PARTITIONS, Shop
 from tests.waiting import until
 
@@ -123,3 +125,38 @@ def test_join_with_murmur2_inputs_and_least_privileges(
     until(lambda: shop.matched() == list(NUMBERS), "some orders were not joined", 30)
     changelog = next(one for one in connected.topics if one.startswith(f"{name}-app") and "changelog" in one)
     assert connected.topic(changelog).config_overrides.items() >= EVENT_TIME.items()
+
+
+@pytest.mark.long
+def test_application_is_right_or_refuses_after_its_offsets_expire_and_it_is_edited(
+    url: str, tmp_path: Path
+) -> None:
+    def build(cluster: Cluster, least: int) -> Streams:
+        app = Streams(cluster, "shop")
+        orders = app.stream("orders", key="str", value="json")
+        orders.filter(col.total >= least).group_by(col.shop).count("large")
+        return app
+
+    def send(cluster: Cluster) -> None:
+        with cluster.producer(key_serializer="str", value_serializer="json") as producer:
+            for total in range(20):
+                producer.send("orders", {"total": total, "shop": f"s{total % 2}"}, key=f"u{total}")
+
+    options = {**LIGHT, "offsets.retention.minutes": 1, "offsets.retention.check.interval.ms": 1_000}
+    with (
+        kafka_brokers(tmp_path, 1, options) as bootstrap,
+        streamlog.connect(f"kafka://{bootstrap}") as cluster,
+    ):
+        cluster.create_topic("orders", 2)
+        send(cluster)
+        build(cluster, 10).run(stop_at_end=True)
+        group = cluster.consumer_group("shop")
+        assert group.offsets()
+        until(lambda: not group.offsets(), "the offsets did not expire", 150)
+        send(cluster)
+        edited = build(cluster, 4)
+        with pytest.raises(TopologyChangedError, match=r"app.reset\('large'\)"):
+            edited.run(stop_at_end=True)
+        edited.reset("large")
+        edited.run(stop_at_end=True)
+        assert dict(edited.store("large")) == {"s0": 16, "s1": 16}

@@ -118,9 +118,9 @@ def test_table_whose_oldest_rows_are_misplaced_is_repartitioned(cluster):
     app = shop.app()
     app.run(stop_at_end=True)
     assert shop.matched() == list(NUMBERS)
-    assert "app-customers-changelog" in cluster.topics
+    assert shop.repartitioned_inputs() == ["app-customers-table-input-repartition"]
     with TopologyDriver(app) as driver:  # another cluster, in which the table needs no repartitioning
-        assert app.program.changelog("customers") is None
+        assert "customers-table-input" not in app.program.topology.move_names
         driver.send("customers", {"n": 1}, key="c1")
         driver.send("orders", {"n": 1, "customer": "c1"})
         assert driver.read("pairs") == [("c1", [1, 1])]

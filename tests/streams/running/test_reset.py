@@ -80,7 +80,7 @@ def test_application_reset_starts_from_the_beginning(cluster):
     assert dict(app.store("keys").items()) == {str(key): 6 for key in range(5)}
 
 
-def test_interrupted_reset_is_detected(cluster, monkeypatch):
+def test_interrupted_rebuild_leaves_the_old_store(cluster, monkeypatch):
     send(cluster, range(30))
     pages(cluster, count()).run(stop_at_end=True)
     app = pages(cluster, sum_(col.ms))
@@ -91,9 +91,11 @@ def test_interrupted_reset_is_detected(cluster, monkeypatch):
     with monkeypatch.context() as patched, pytest.raises(MemoryError):
         patched.setattr(Engine, "_work", cut_off)
         app.reset("pages")
-    for aggregate in (count(), sum_(col.ms)):
-        with pytest.raises(TopologyChangedError, match="its reset was interrupted"):
-            pages(cluster, aggregate).run(stop_at_end=True)
+    with pytest.raises(TopologyChangedError, match="computed by a different program"):
+        app.run(stop_at_end=True)
+    previous = pages(cluster, count())
+    previous.run(stop_at_end=True)
+    assert sum(value for _, value in previous.store("pages").items()) == 30
     app.reset("pages")
     app.run(stop_at_end=True)
     assert sum(value for _, value in app.store("pages").items()) == sum(range(30))

@@ -29,7 +29,9 @@ def run(cluster, build):
 def test_changed_store_is_rejected_before_processing(cluster):
     run(cluster, lambda clicks: clicks.filter(col.ms > 10).group_by(col.page).count("n"))
     run(cluster, lambda clicks: clicks.peek(print).filter(col.ms > 10).group_by(col.page).count("n"))
-    with pytest.raises(TopologyChangedError, match=r"filter\(\(col.ms > 10\)\) where .*20.*app.reset\('n'\)"):
+    with pytest.raises(
+        TopologyChangedError, match=r"(?s)filter\(\(col.ms > 10\)\) where .*20.*app.reset\('n'\)"
+    ):
         run(cluster, lambda clicks: clicks.filter(col.ms > 20).group_by(col.page).count("n").to("out"))
     assert "out" not in cluster.topics
     for build in (
@@ -58,7 +60,7 @@ def test_added_partitions_are_rejected_if_keys_would_lose_their_state(cluster):
     run(cluster, moved)
     cluster.topic("in").add_partitions(3)
     with pytest.raises(
-        TopologyChangedError, match=r"now needs 3 partitions, but 'app-by-key-changelog' has 2.*app.reset\(\)"
+        TopologyChangedError, match=r"(?s)'in' now has 3 partitions instead of 2.*app.reset\(\)"
     ):
         run(cluster, by_key)
     run(cluster, moved)  # the repartition topic keeps its partition count

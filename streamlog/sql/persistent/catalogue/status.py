@@ -25,7 +25,10 @@ DROPPED: Final = ""
 """The key in `QueryStatus.skipped` for records that were not written to a dead-letter topic."""
 LATE: Final = "(late)"
 """The key in `QueryStatus.skipped` for rows that arrived after their window had closed. No topic has this name."""
+MISSED: Final = "(missed)"
+"""The key for input records that were deleted before the query read them."""
 _REASONS: Final = {
+    MISSED: " that retention deleted before the query read them",
     DROPPED: "",
     LATE: " that arrived too late; increase GRACE PERIOD or the watermark's delay",
 }

@@ -27,7 +27,7 @@ from streamlog.sql import syntax
 from streamlog.sql.conversions import Problem, Problems, combined
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
-from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, QueryStatus
+from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, MISSED, QueryStatus
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.running.topics import OUTPUT
 
@@ -181,6 +181,9 @@ class QueryFaults(Faults):
         super().drop_late(count, windows, stream_ms, are_kept)
         problem = Problem(count, f"stream time was {stream_ms} ms", None)
         self._skipped = combined(self._skipped, {LATE: problem})
+
+    def miss(self, count: int) -> None:
+        self._on_commit(QueryStatus(skipped={MISSED: Problem(count, "the result lacks them", None)}))
 
     def _log_skipped(self, what: str, step: str, error: Exception, topic: str | None) -> None:
         """Do nothing. A query logs its first skipped record, and counts the others in its status."""

@@ -85,6 +85,7 @@ class Worker:
         self._publishing = new_lock()
         self._faults = QueryFaults(app.cluster, entry, sorted(topics_read(app.program)), self._count)
         app.program.faults, app.program.on_assigned = self._faults, self._on_assigned
+        app.program.on_retry = self._on_retry
 
     @property
     def is_running(self) -> bool:
@@ -197,9 +198,14 @@ class Worker:
 
     def _on_assigned(self) -> None:
         self._check_revision()
-        self._set_error(None)
+        if self.app.program.retried_error is None:
+            self._set_error(None)
         self.owns_all = False
         self.assignments += 1
+
+    def _on_retry(self, error: str | None) -> None:
+        with suppress(StreamlogError):  # The cluster itself may be what fails.
+            self._set_error(error and error[:ERROR_CHARS_MAX])
 
     def _check_revision(self) -> None:
         if self._catalogue.revision(self.name) != self.revision:

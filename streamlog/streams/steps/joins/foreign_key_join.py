@@ -31,7 +31,6 @@ from streamlog.streams.rows.topology import (
     Operate,
     RepartitionNode,
     StoreSpec,
-    plain_name,
 )
 from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.evaluation import all_computed
@@ -67,7 +66,9 @@ def join_foreign(
     format = (left.value_format or program.format(UNNAMED, "value")).exact
     output_format = program.format(value or UNNAMED, "value")
     result_format = output_format.exact
-    name = store or plain_name(f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}")
+    name = store or left.program.topology.generated_name(
+        f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}"
+    )
 
     def spec(part: str) -> StoreSpec:
         return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), left.key_format)

@@ -31,7 +31,7 @@ from streamlog.errors import ConfigError
 from streamlog.record import Headers
 from streamlog.streams.rows.batch import RowBatch, has_none, joined
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec, plain_name
+from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream, Value
 from streamlog.streams.steps.joins.candidates import CandidateRule, join_candidates
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_condition, checked_joiner
@@ -426,4 +426,4 @@ def _span_ms(word: str, within: object, before: object, after: object) -> tuple[
 
 
 def _default_name(left: AnyStream, word: str, right: AnyStream) -> str:
-    return plain_name(f"{left.node.meaning}-{word}-{right.node.meaning}")
+    return left.program.topology.generated_name(f"{left.node.meaning}-{word}-{right.node.meaning}")

@@ -1,0 +1,94 @@
+"""`Streams.accept`: record the user's decision to continue despite a finding."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from streamlog.errors import ConfigError
+from streamlog.streams.deployment.changelog_swap import swap_changelogs
+from streamlog.streams.deployment.comparison import known_manifest
+from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
+from streamlog.streams.deployment.lifecycle import Deployment, commit_offsets
+from streamlog.streams.deployment.manifest import MANIFEST, POSITION, Manifest, Swap, write_recorded
+from streamlog.streams.rows.topology import changelog_topic
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+
+def accept(cluster: Cluster, deployment: Deployment, name: str, was: str | None) -> None:
+    """Resolve the findings about a store or topic. The application must not be running."""
+    parts, facts = deployment.parts, deployment.facts
+    findings = [found for found in deployment.plan().findings if found.name == name and not found.is_safe]
+    if blocking := [found for found in findings if ACCEPT not in found.remedies]:
+        raise _invalid("name", name, f"this cannot be accepted: {blocking[0]}")
+    manifest = known_manifest(parts, facts)
+    if was is not None:
+        _take_over(cluster, deployment, manifest, name, was)
+        return
+    if not findings and name not in parts.inputs:
+        raise _invalid("name", name, "it is neither an input topic nor the name of a finding in app.plan()")
+    entries: dict[str, object] = {}
+    if name in parts.inputs:
+        now = facts.topics[name].as_input()
+        before = manifest.inputs.get(name, now)
+        if not findings:
+            manifest.inputs[name] = replace(now, partitions=before.partitions, may_be_compacted=True)
+        elif any(finding.kind in (Kind.GAP, Kind.RECREATED) for finding in findings):
+            manifest.inputs[name] = replace(now, is_complete=False)
+    for finding in findings:
+        entries |= _resolve(cluster, deployment, manifest, finding)
+    write_recorded(cluster, facts.application, {MANIFEST: manifest, **entries})
+
+
+def _resolve(
+    cluster: Cluster, deployment: Deployment, manifest: Manifest, finding: Finding
+) -> dict[str, object]:
+    """Change the manifest so that a finding no longer applies. Return any other entries to record."""
+    parts, facts, name = deployment.parts, deployment.facts, finding.name
+    if finding.kind in (Kind.CHANGED, Kind.STALE, Kind.SHARED):
+        manifest.stores[name] = parts.stores[name]
+        return {name: parts.stores[name].signature}
+    if finding.kind is Kind.DELETED:
+        del manifest.stores[name]
+        return {name: None}
+    if finding.kind is Kind.POSITION:
+        position = facts.recorded.position
+        return {
+            POSITION: replace(position, offsets=[commit for commit in position.offsets if commit[0] != name])
+        }
+    if finding.kind is Kind.RENAMED:
+        for old, store in manifest.active.items():
+            if old not in parts.stores:
+                manifest.stores[old] = replace(store, is_generated=False)
+    elif finding.kind is Kind.WAITING and name in parts.moves:
+        manifest.moves[name] = parts.moves[name]
+    elif finding.kind is Kind.WAITING:
+        ends = {partition.topic_partition: partition.high_watermark for partition in cluster.topic(name)}
+        commit_offsets(cluster, facts.application, ends)
+    return {}
+
+
+def _take_over(cluster: Cluster, deployment: Deployment, manifest: Manifest, name: str, was: str) -> None:
+    """Give a new store the changelog of one that the program no longer has."""
+    parts, facts = deployment.parts, deployment.facts
+    if name not in parts.stores or facts.has_changelog(name):
+        raise _invalid("name", name, "only a store that has not run yet can take over the state of another")
+    old = manifest.stores.get(was)
+    if old is None or was in parts.stores or not facts.has_changelog(was):
+        raise _invalid("was", was, "there is no such store that this version no longer uses")
+    if old.is_retired and old.retired_at != facts.offsets_of(old.inputs):
+        raise _invalid("was", was, "that store lacks the records that versions without it have read")
+    if old.layout not in ("", parts.stores[name].layout):
+        raise _invalid("was", was, f"it holds {old.layout}, but {name!r} holds {parts.stores[name].layout}")
+    del manifest.stores[was]
+    manifest.stores[name] = parts.stores[name]
+    swap_changelogs(
+        cluster, facts.application, Swap({name: changelog_topic(facts.application, was)}, manifest)
+    )
+
+
+def _invalid(option: str, value: str, reason: str) -> ConfigError:
+    return ConfigError(f"invalid {option}={value!r} for accept(): {reason}", option=option, value=value)

@@ -1,0 +1,304 @@
+"""Compare a program with what earlier versions have stored. This module does no I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, NamedTuple
+
+from msgspec.structs import replace
+
+from streamlog.errors.wording import plural
+from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, REBUILD, Finding, Kind
+from streamlog.streams.deployment.manifest import InputPart, Manifest, Offsets, Recorded, StorePart
+from streamlog.streams.rows.topology import changelog_topic
+from streamlog.streams.tasks.store_signatures import UNFINISHED, difference
+
+if TYPE_CHECKING:
+    from streamlog.streams.deployment.parts import Parts
+
+
+class TopicFacts(NamedTuple):
+    """An existing topic, with the log start offset of each partition."""
+
+    topic_id: str
+    first_offsets: tuple[int, ...]
+
+    def as_input(self) -> InputPart:
+        """Describe the topic for stores that begin with its first remaining records."""
+        firsts = {number: offset for number, offset in enumerate(self.first_offsets) if offset}
+        return InputPart(self.topic_id, len(self.first_offsets), firsts)
+
+
+class Facts(NamedTuple):
+    """What the cluster holds for one application.
+
+    Attributes:
+        members: The number of members in its group.
+        committed: The offsets of its group, including those in `restorable`.
+        topics: Its inputs, repartition topics and changelogs, as far as they exist.
+        waiting: The number of unprocessed offsets in each repartition topic that the program changes or drops.
+        written: The internal topics that have had records. It is filled in only if there is no manifest.
+        restorable: The offsets that the group has lost since a clean stop recorded them.
+        owners: For an internal topic of the program, the other application that uses it.
+    """
+
+    application: str
+    recorded: Recorded
+    members: int
+    committed: Mapping[TopicPartition, int]
+    topics: Mapping[str, TopicFacts]
+    waiting: Mapping[str, int] = {}
+    written: frozenset[str] = frozenset()
+    owners: Mapping[str, str] = {}
+    restorable: Mapping[TopicPartition, OffsetAndMetadata] = {}
+
+    def offsets_of(self, topics: tuple[str, ...]) -> Offsets:
+        """Return the committed offsets of some topics, omitting zeros."""
+        found: Offsets = {}
+        for (topic, number), offset in self.committed.items():
+            if offset and topic in topics:
+                found.setdefault(topic, {})[number] = offset
+        return found
+
+    def has_changelog(self, store: str) -> bool:
+        return changelog_topic(self.application, store) in self.topics
+
+
+def known_manifest(parts: Parts, facts: Facts) -> Manifest:
+    """Return the manifest, completed with the stores that have only a signature.
+
+    Earlier releases wrote no manifest. What their signatures leave out is trusted once.
+    """
+    manifest = facts.recorded.manifest
+    stores = {} if manifest is None else dict(manifest.stores)
+    for name, signature in facts.recorded.signatures.items():
+        if name in stores:
+            stores[name] = replace(stores[name], signature=signature)
+        elif facts.has_changelog(name):
+            part = parts.stores.get(name) or StorePart("", is_generated=True)
+            stores[name] = replace(part, signature=signature, is_retired=manifest is not None)
+    if manifest is not None:
+        return replace(manifest, stores=stores)
+    read = {tp.topic for tp in facts.committed} & parts.inputs
+    inputs = {
+        topic: InputPart(facts.topics[topic].topic_id, len(facts.topics[topic].first_offsets))
+        for topic in read
+    }
+    return Manifest(
+        inputs, stores, {topic: text for topic, text in parts.moves.items() if topic in facts.topics}
+    )
+
+
+def next_manifest(parts: Parts, facts: Facts) -> Manifest:
+    """Return the manifest for a program that is about to run."""
+    known = known_manifest(parts, facts)
+    retired = {
+        name: retire(store, facts if facts.recorded.manifest else None)
+        for name, store in known.stores.items()
+        if name not in parts.stores and facts.has_changelog(name)
+    }
+    inputs = dict(known.inputs)
+    for topic in parts.inputs:
+        current, before = facts.topics[topic].as_input(), inputs.get(topic)
+        if before is not None and before.topic_id == current.topic_id:
+            inputs[topic] = replace(before, partitions=current.partitions)
+        else:
+            inputs[topic] = replace(current, is_complete=before is None)
+    for name, store in retired.items():
+        if any(known.inputs.get(topic) != inputs.get(topic) for topic in store.inputs):
+            retired[name] = replace(store, retired_at=None)
+    return Manifest(inputs, retired | parts.stores, parts.moves)
+
+
+def retire(store: StorePart, facts: Facts | None) -> StorePart:
+    """Mark a store as retired. Without `facts`, it can return only through a rebuild."""
+    if store.is_retired and facts is not None:
+        return store
+    return replace(store, is_retired=True, retired_at=facts and facts.offsets_of(store.inputs))
+
+
+def is_same_version(parts: Parts, manifest: Manifest) -> bool:
+    """Return whether processes of the program can share the work with those that wrote a manifest."""
+    definitions = [
+        {name: store.definition for name, store in some.items()} for some in (parts.stores, manifest.active)
+    ]
+    return definitions[0] == definitions[1] and parts.moves == manifest.moves
+
+
+def compare(parts: Parts, facts: Facts) -> list[Finding]:
+    """Return all differences that matter, whether they are safe or not."""
+    if (swap := facts.recorded.swap) is not None:
+        name = min(swap.sources)
+        return [Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD,))]
+    known = known_manifest(parts, facts)
+    findings = [
+        Finding(Kind.OWNER, topic, f"topic {topic!r} belongs to application {owner!r}; rename one of the two")
+        for topic, owner in facts.owners.items()
+    ]
+    if facts.members and not is_same_version(parts, known):
+        problem = (
+            "another version with different stores or repartition topics is running; stop all its processes "
+            "first. A process that was killed counts until its session has expired"
+        )
+        return [*findings, Finding(Kind.RUNNING, facts.application, problem)]
+    findings += _input_findings(parts, facts, known)
+    findings += _position_findings(parts, facts, known)
+    findings += _store_findings(parts, facts, known)
+    findings += _move_findings(parts, facts)
+    return findings
+
+
+def _unfinished(name: str) -> str:
+    return f"store {name!r} is incomplete because its reset was interrupted"
+
+
+def _kept_stores(parts: Parts, facts: Facts, known: Manifest, topic: str) -> list[str]:
+    """Return the stores that hold results computed from a topic."""
+    kept = [name for name in parts.stores if name in known.stores and facts.has_changelog(name)]
+    return [name for name in kept if topic in parts.stores[name].inputs]
+
+
+def _input_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Finding]:
+    for topic in sorted(parts.inputs & known.inputs.keys()):
+        before, now, stores = (
+            known.inputs[topic],
+            facts.topics[topic],
+            _kept_stores(parts, facts, known, topic),
+        )
+        names = ", ".join(map(repr, stores))
+        if before.topic_id != now.topic_id:
+            if stores:
+                problem = f"topic {topic!r} was deleted and recreated, but {names} still has results from the old one"
+                is_table = topic in parts.table_topics.values()
+                yield Finding(
+                    Kind.RECREATED, topic, problem, (FULL_RESET,) if is_table else (FULL_RESET, ACCEPT)
+                )
+        elif before.partitions != len(now.first_offsets) and topic in parts.keyed and facts.committed:
+            problem = (
+                f"topic {topic!r} now has {len(now.first_offsets)} partitions instead of {before.partitions}, so "
+                "keys would be separated from their state"
+            )
+            yield Finding(Kind.PARTITIONS, topic, problem, (FULL_RESET,))
+        elif stores and (missed := _missed(topic, before, facts)):
+            problem = (
+                f"{names} would lack {plural(missed, 'record')} that {topic!r} deleted before they were read"
+            )
+            yield Finding(Kind.GAP, topic, problem, (ACCEPT, FULL_RESET))
+
+
+def _missed(topic: str, before: InputPart, facts: Facts) -> int:
+    """Return the number of offsets that were deleted after the application's position."""
+    saved = {(name, number): offset for name, _, number, offset, _ in facts.recorded.position.offsets}
+    missed = 0
+    for number, first in enumerate(facts.topics[topic].first_offsets):
+        tp = TopicPartition(topic, number)
+        is_unknown = tp not in facts.committed and facts.recorded.manifest is None
+        position = first if is_unknown else facts.committed.get(tp, saved.get(tp, 0))
+        missed += max(0, first - max(position, before.first_offsets.get(number, 0)))
+    return missed
+
+
+def _position_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Finding]:
+    position, behind = facts.recorded.position, dict[str, tuple[int, int, int | None]]()
+    for topic, topic_id, number, offset, _ in position.offsets:
+        committed = facts.committed.get(TopicPartition(topic, number))
+        if (
+            topic not in parts.inputs
+            or facts.topics[topic].topic_id != topic_id
+            or (committed or 0) >= offset
+        ):
+            continue
+        if committed is None or _kept_stores(parts, facts, known, topic):
+            behind.setdefault(topic, (number, offset, committed))
+    if facts.restorable:
+        problem = "the committed offsets have expired or were deleted; it resumes from its last clean stop"
+        yield Finding(Kind.RESTORED, facts.application, problem, is_safe=True)
+    for topic, (number, offset, committed) in behind.items():
+        change = "has expired or was deleted" if committed is None else f"was moved back to {committed}"
+        problem = (
+            f"it had read {topic}-{number} up to offset {offset}{'' if position.is_final else ' or later'}, but "
+            f"its committed offset {change}, so records would be counted twice"
+        )
+        yield Finding(Kind.POSITION, topic, problem, (FULL_RESET, ACCEPT))
+    has_results = any(changelog_topic(facts.application, name) in facts.written for name in known.active)
+    if has_results and not facts.committed and not facts.members:
+        problem = "its stores have results, but its committed offsets have expired or were deleted"
+        yield Finding(Kind.POSITION, min(parts.inputs), problem, (FULL_RESET, ACCEPT))
+
+
+def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Finding]:
+    removed = {name: store for name, store in known.active.items() if name not in parts.stores}
+    orphans = sorted(
+        name for name, store in removed.items() if store.is_generated and facts.has_changelog(name)
+    )
+    for name, store in parts.stores.items():
+        before = known.stores.get(name)
+        if before is not None and facts.has_changelog(name):
+            yield from _resumed_store(name, parts, before, facts)
+        elif not facts.offsets_of(store.inputs) or name in parts.table_topics:
+            continue  # there are no earlier records, or the table is loaded from its topic
+        elif before is not None and not before.is_retired:
+            remedies = (REBUILD,) if parts.tables[name] else (REBUILD, ACCEPT)
+            yield Finding(Kind.DELETED, name, f"the changelog of store {name!r} was deleted", remedies)
+        elif facts.has_changelog(name) and facts.recorded.manifest is None:
+            continue  # from a release without signatures
+        elif tables := sorted(parts.tables[name] & (known.stores.keys() | parts.table_topics.keys())):
+            problem = f"the new store {name!r} would lack the rows that table {tables[0]!r} already has"
+            yield Finding(Kind.OVER_TABLE, name, problem, (REBUILD,))
+        elif store.is_generated and orphans:
+            problem = (
+                f"store {orphans[0]!r} is no longer used, and {name!r} would start empty. Both names are generated "
+                "from the program, so an edit has probably changed the name; give the store a name of your own"
+            )
+            yield Finding(Kind.RENAMED, name, problem, (REBUILD, ACCEPT), was=orphans[0])
+        else:
+            yield Finding(
+                Kind.ADDED, name, f"store {name!r} is new, and starts with the next records", is_safe=True
+            )
+    for name in removed:
+        yield Finding(
+            Kind.REMOVED, name, f"store {name!r} is no longer used; its changelog is kept", is_safe=True
+        )
+
+
+def _resumed_store(name: str, parts: Parts, before: StorePart, facts: Facts) -> Iterator[Finding]:
+    store = parts.stores[name]
+    partitions = len(facts.topics[changelog_topic(facts.application, name)].first_offsets)
+    if before.signature == UNFINISHED:
+        yield Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD, FULL_RESET))
+    elif partitions != parts.partitions[name]:
+        problem = (
+            f"store {name!r} has {plural(partitions, 'partition')}, but the application now needs "
+            f"{parts.partitions[name]}, so keys would be separated from their state"
+        )
+        yield Finding(Kind.PARTITIONS, name, problem, (FULL_RESET,))
+    elif before.definition != store.definition:
+        old, new = (before.signature, store.signature)
+        change = (
+            difference(old, new)
+            if old != new
+            else f"it had {before.arguments} where this one has {store.arguments}"
+        )
+        remedies = (REBUILD, ACCEPT) if before.layout == store.layout else (REBUILD,)
+        yield Finding(
+            Kind.CHANGED, name, f"store {name!r} was computed by a different program: {change}", remedies
+        )
+    elif before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
+        problem = f"store {name!r} lacks the records that versions without it have read"
+        is_coupled = parts.tables[name] or name in parts.table_topics
+        yield Finding(Kind.STALE, name, problem, (REBUILD,) if is_coupled else (REBUILD, ACCEPT))
+
+
+def _move_findings(parts: Parts, facts: Facts) -> Iterator[Finding]:
+    for topic, count in sorted(facts.waiting.items()):
+        change = "gives it other records" if topic in parts.moves else "does not read it"
+        problem = (
+            f"up to {plural(count, 'record')} wait in the repartition topic {topic!r}, and this version {change}; "
+            "run the previous version once with stop_at_end=True (--stop-at-end) to process them"
+        )
+        yield Finding(Kind.WAITING, topic, problem, (ACCEPT,))
+    for topic, stores in parts.shared.items():
+        for name in stores if topic in facts.written else ():
+            problem = f"store {name!r} is wrong: an earlier release mixed several steps' records in {topic!r}"
+            yield Finding(Kind.SHARED, name, problem, (REBUILD, ACCEPT))

@@ -1,0 +1,129 @@
+"""`Plan`, the result of `Streams.plan`, and the advice that goes with its findings."""
+
+from __future__ import annotations
+
+from enum import Enum
+from shlex import quote
+from typing import Final
+
+import msgspec
+
+from streamlog.errors import TopologyChangedError
+
+REBUILD: Final = "rebuild"
+FULL_RESET: Final = "reset"
+ACCEPT: Final = "accept"
+
+
+class Kind(str, Enum):
+    """The kinds of findings."""
+
+    ADDED = "store added"
+    REMOVED = "store removed"
+    RESTORED = "offsets restored"
+    CHANGED = "store changed"
+    RENAMED = "store renamed"
+    OVER_TABLE = "store added over a table"
+    STALE = "store returned"
+    DELETED = "changelog deleted"
+    UNFINISHED = "reset interrupted"
+    SHARED = "shared repartition topic"
+    WAITING = "records waiting"
+    GAP = "input deleted"
+    RECREATED = "topic recreated"
+    PARTITIONS = "partitions added"
+    POSITION = "offsets lost"
+    RUNNING = "another version running"
+    OWNER = "topic of another application"
+
+
+_EFFECTS: Final = {
+    Kind.CHANGED: "keep the state as it is",
+    Kind.RENAMED: "start it empty",
+    Kind.STALE: "continue without them",
+    Kind.DELETED: "start it empty",
+    Kind.SHARED: "keep the state as it is",
+    Kind.WAITING: "give up those that this version does not read",
+    Kind.GAP: "continue without them",
+    Kind.RECREATED: "keep the state and add the new records",
+    Kind.POSITION: "continue from the offsets that the group has now",
+}
+"""What `accept` does for each kind of finding."""
+
+
+class Finding(msgspec.Struct, frozen=True):
+    """One difference between a program and what its earlier versions have stored.
+
+    Attributes:
+        kind: A short label, such as `"store changed"`.
+        name: The store or topic that it is about, or the application.
+        problem: A description.
+        remedies: The calls that resolve it, any one of which is enough: `"rebuild"` is `app.reset(name)`,
+            `"reset"` is `app.reset()`, and `"accept"` is `app.accept(name)`.
+        is_safe: Whether the application can run regardless.
+        was: For a store whose generated name has changed, the probable previous name.
+    """
+
+    kind: Kind
+    name: str
+    problem: str
+    remedies: tuple[str, ...] = ()
+    is_safe: bool = False
+    was: str | None = None
+
+    def __str__(self) -> str:
+        name, word = self.name, quote(self.name)
+        advice = {
+            REBUILD: ("rebuild it from its inputs", f"reset({name!r})", f"reset PROGRAM --store {word}"),
+            FULL_RESET: ("recompute everything and write all output again", "reset()", "reset PROGRAM"),
+            ACCEPT: (_EFFECTS.get(self.kind, ""), f"accept({name!r})", f"accept PROGRAM {word}"),
+        }
+        options = [advice[remedy] for remedy in self.remedies]
+        if self.was is not None:
+            call, command = (
+                f"accept({name!r}, was={self.was!r})",
+                f"accept PROGRAM {word} --was {quote(self.was)}",
+            )
+            options.insert(0, ("keep the state", call, command))
+        lines = [
+            f"    To {effect}: app.{call}, or streamlog streams {command}"
+            for effect, call, command in options
+        ]
+        return "\n".join([self.problem, *lines])
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """What would happen if an application started now. Print it for the findings and their remedies.
+
+    Attributes:
+        application: The name of the application.
+        findings: The differences from what its earlier versions have stored.
+    """
+
+    application: str
+    findings: tuple[Finding, ...]
+
+    @property
+    def can_run(self) -> bool:
+        """Whether all findings are safe."""
+        return all(finding.is_safe for finding in self.findings)
+
+    def __str__(self) -> str:
+        verdict = "can run" if self.can_run else "refuses to run"
+        lines = [f"  {'safe' if finding.is_safe else 'refused'}: {finding}" for finding in self.findings]
+        return "\n".join([f"application {self.application!r} {verdict}{':' if lines else ''}", *lines])
+
+
+def refusal(plan: Plan, is_query: bool) -> TopologyChangedError:
+    """Return the error for a plan that cannot run. A persistent query gets advice in terms of SQL."""
+    refused = [finding for finding in plan.findings if not finding.is_safe]
+    store = next((finding.name for finding in refused if REBUILD in finding.remedies), None)
+    if not is_query:
+        return TopologyChangedError(str(Plan(plan.application, tuple(refused))), store=store)
+    message = f"query {plan.application} refuses to run: {'; '.join(finding.problem for finding in refused)}"
+    if any(finding.remedies for finding in refused):
+        message += (
+            ". To compute its result again, DROP its stream or table with DELETE TOPIC, or TERMINATE an INSERT "
+            "query, and then repeat the statement that created it"
+        )
+    return TopologyChangedError(message, store=store)

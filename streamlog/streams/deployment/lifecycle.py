@@ -1,0 +1,156 @@
+"""The checks and records of one run: before it starts, after each rebalance, at its first commit and at its end."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.offset_history import OffsetHistory
+from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
+from streamlog.streams.deployment.comparison import Facts, compare, is_same_version, next_manifest
+from streamlog.streams.deployment.findings import Finding, Kind, Plan, refusal
+from streamlog.streams.deployment.manifest import (
+    GROWN,
+    MANIFEST,
+    POSITION,
+    Position,
+    read_recorded,
+    write_recorded,
+)
+from streamlog.streams.deployment.parts import Parts, parts_of
+from streamlog.streams.deployment.survey import survey
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
+    from streamlog.streams.rows.topology import Subtopology
+
+
+class Deployment:
+    """One program and what the cluster holds for it, as of the creation of this object."""
+
+    def __init__(self, program: Program, cluster: Cluster, plans: list[Subtopology]) -> None:
+        self._program, self._cluster, self._name = program, cluster, program.name
+        self.parts: Parts = parts_of(program, plans)
+        self.facts: Facts = survey(cluster, program.name, self.parts)
+        self._history = OffsetHistory(cluster, program.name)
+        """Watches the offsets of a program that has no stores topic to record them in."""
+        self._has_committed = False
+
+    def plan(self) -> Plan:
+        """Return the findings. SQL cannot accept a gap, so a query reports it with its results instead."""
+        findings = compare(self.parts, self.facts)
+        if self._program.is_query:
+            findings = [
+                replace(found, is_safe=True) if found.kind is Kind.GAP else found for found in findings
+            ]
+        return Plan(self._name, tuple(findings))
+
+    def check(self) -> None:
+        """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing."""
+        plan = self.plan()
+        if not plan.can_run:
+            raise refusal(plan, self._program.is_query)
+        for finding in plan.findings:
+            if finding.kind is Kind.RESTORED:
+                self.restore_offsets()
+                message = "application %r: %s. To process its input again, reset the application"
+                Logger("streamlog.streams").log(WARNING, message, self._name, finding.problem)
+        if not self.parts.has_state:
+            self._history.check(sorted(self.parts.inputs))
+
+    def restore_offsets(self) -> None:
+        """Commit the missing offsets again, if the last run has stopped cleanly."""
+        if self.facts.restorable:
+            commit_offsets(self._cluster, self._name, self.facts.restorable)
+
+    def note_grown_inputs(self) -> None:
+        """Record the inputs that have gained partitions, so that new stores repartition them."""
+        if grown := self.grown_inputs():
+            write_recorded(self._cluster, self._name, dict.fromkeys(grown, "true"))
+
+    def grown_inputs(self) -> list[str]:
+        """Return the key in the stores topic of each input that has gained partitions since the last run."""
+        manifest, topics = self.facts.recorded.manifest, self.facts.topics
+        return [
+            GROWN + before.topic_id
+            for topic, before in (manifest.inputs if manifest else {}).items()
+            if topic in self.parts.inputs
+            and before.topic_id == topics[topic].topic_id
+            and before.partitions != len(topics[topic].first_offsets)
+        ]
+
+    def record(self, plans: list[Subtopology]) -> None:
+        """Store the manifest and the signatures, once the final plans are known and their topics exist."""
+        self.parts, recorded = parts_of(self._program, plans), self.facts.recorded
+        if not self.parts.has_state and recorded.manifest is None and not recorded.signatures:
+            return
+        manifest = next_manifest(self.parts, self.facts)
+        entries: dict[str, object] = {} if manifest == recorded.manifest else {MANIFEST: manifest}
+        for name, store in self.parts.stores.items():
+            if recorded.signatures.get(name) != store.signature:
+                entries[name] = store.signature
+        write_recorded(self._cluster, self._name, entries)
+
+    def on_assigned(self) -> bool:
+        """Check that no other version has started. Return False if an input has changed since the start.
+
+        Raises:
+            TopologyChangedError: Another version has replaced the manifest.
+        """
+        _, manifest, position, swap = read_recorded(self._cluster, self._name)
+        if swap is not None or (manifest is not None and not is_same_version(self.parts, manifest)):
+            problem = "another version with different stores or repartition topics has been started or reset"
+            raise refusal(
+                Plan(self._name, (Finding(Kind.RUNNING, self._name, problem),)), self._program.is_query
+            )
+        if position.is_final:
+            write_recorded(self._cluster, self._name, {POSITION: replace(position, is_final=False)})
+        known = self.facts.topics
+        return all(
+            (topic.topic_id, len(topic)) == (known[topic.name].topic_id, len(known[topic.name].first_offsets))
+            for topic in map(self._cluster.topic, self.parts.inputs.intersection(self._cluster.topics))
+        )
+
+    def on_commit(self) -> None:
+        """Record the position after the first commit of a run, so that lost offsets are noticed after a crash."""
+        if not self.parts.has_state:
+            self._history.on_commit()
+        elif not self._has_committed:
+            self._has_committed = True
+            self._save_position(is_final=False)
+
+    def on_stopped(self) -> None:
+        """Record the position after this process has left the group."""
+        if not self.parts.has_state:
+            self._history.save()
+            return
+        group = self._cluster.consumer_group(self._name)
+        is_last = not group.members()
+        self._save_position(is_last)
+        # A process that has joined meanwhile may have seen the earlier record.
+        if is_last and group.members():
+            self._save_position(is_final=False)
+
+    def _save_position(self, is_final: bool) -> None:
+        committed = backend_of(self._cluster).coordinator.committed(self._name, None)
+        read = {topic for topic, _ in committed}.intersection(self._cluster.topics)
+        topic_ids = {topic: self._cluster.topic(topic).topic_id for topic in read}
+        offsets = [
+            (topic, topic_ids[topic], number, commit.offset, commit.metadata)
+            for (topic, number), commit in sorted(committed.items())
+            if topic in read
+        ]
+        if offsets:
+            write_recorded(self._cluster, self._name, {POSITION: Position(offsets, is_final)})
+
+
+def commit_offsets(cluster: Cluster, application: str, offsets: Mapping[TopicPartition, object]) -> None:
+    """Commit offsets for an application that is not running, as they are, even if they are outside the log."""
+    with cluster.consumer(group_id=application, enable_auto_commit=False) as consumer:
+        consumer.commit(offsets)

@@ -1,0 +1,133 @@
+"""What an application records about its last deployment, in its stores topic.
+
+    manifest:    the inputs, stores and repartition topics (`Manifest`)
+    position:    the committed offsets at the first commit or the last clean stop (`Position`)
+    swap:        present while rebuilt changelogs replace the old ones (`Swap`)
+    grown:ID     present if the input topic with this ID is known to have gained partitions
+
+The values are JSON. Add fields only with a default. Earlier releases ignore these keys.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import msgspec
+
+from streamlog.streams.tasks.store_signatures import note_meanings, stored_entries
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+MANIFEST: Final = "manifest:"
+POSITION: Final = "position:"
+SWAP: Final = "swap:"
+GROWN: Final = "grown:"
+
+Offsets = dict[str, dict[int, int]]
+"""Offsets by topic and partition."""
+T = TypeVar("T")
+
+
+class InputPart(msgspec.Struct, frozen=True, omit_defaults=True):
+    """An input topic, as the stores know it."""
+
+    topic_id: str
+    partitions: int
+    first_offsets: dict[int, int] = {}
+    """The stores are not expected to include the records before these offsets."""
+    is_complete: bool = True
+    """False if stores have results from records before those offsets, or from an earlier topic with this name."""
+    may_be_compacted: bool = False
+    """Whether the user has accepted that a rebuild sees only what compaction has left."""
+
+
+class StorePart(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A store that has a changelog."""
+
+    signature: str
+    arguments: str = ""
+    """The arguments of its steps that the signature leaves out."""
+    layout: str = ""
+    """The kind of its step and its format. Only a store with the same layout can take over its changelog."""
+    is_generated: bool = False
+    """Whether its name is derived from the program, so that an edit can change it."""
+    inputs: tuple[str, ...] = ()
+    """The topics whose records it is computed from. Tables that are only looked up are not among them."""
+    upstream: tuple[str, ...] = ()
+    """The stores before it."""
+    is_retired: bool = False
+    retired_at: Offsets | None = None
+    """The committed offsets of `inputs` when it left the program, or None if it cannot resume."""
+
+    @property
+    def definition(self) -> tuple[str, str]:
+        return self.signature, self.arguments
+
+
+class Manifest(msgspec.Struct, frozen=True):
+    """The parts of the version that was started last, and the stores that earlier versions have left."""
+
+    inputs: dict[str, InputPart] = {}
+    stores: dict[str, StorePart] = {}
+    moves: dict[str, str] = {}
+    """The definition of each repartition topic."""
+
+    @property
+    def active(self) -> dict[str, StorePart]:
+        return {name: store for name, store in self.stores.items() if not store.is_retired}
+
+
+class Position(msgspec.Struct, frozen=True):
+    """A copy of the committed offsets, which can expire or be reset while the stores remain."""
+
+    offsets: list[tuple[str, str, int, int, str]] = []
+    """The topic, topic ID, partition, offset and metadata of each commit."""
+    is_final: bool = False
+    """Whether nothing has been processed since. Otherwise the offsets are only a lower bound."""
+
+
+class Swap(msgspec.Struct, frozen=True):
+    """The last step of a rebuild, which can be repeated until it has succeeded."""
+
+    sources: dict[str, str]
+    """The topic that holds the new changelog of each store."""
+    manifest: Manifest
+    skipped: Offsets = {}
+    """The offsets to commit for repartition topics, whose waiting records the new changelogs include."""
+
+
+class Recorded(NamedTuple):
+    """The contents of a stores topic."""
+
+    signatures: dict[str, str]
+    manifest: Manifest | None
+    position: Position
+    swap: Swap | None
+
+
+def read_recorded(cluster: Cluster, application: str) -> Recorded:
+    """Read an application's stores topic, which need not exist."""
+    entries = stored_entries(cluster, application)
+
+    def decoded(key: str, kind: type[T]) -> T | None:
+        return msgspec.json.decode(entries[key], type=kind) if key in entries else None
+
+    return Recorded(
+        {name: text for name, text in entries.items() if ":" not in name},
+        decoded(MANIFEST, Manifest),
+        decoded(POSITION, Position) or Position(),
+        decoded(SWAP, Swap),
+    )
+
+
+def write_recorded(cluster: Cluster, application: str, entries: dict[str, object]) -> None:
+    """Write signatures and the structs of this module, in order. None deletes an entry."""
+    note_meanings(
+        cluster,
+        application,
+        {
+            key: value if value is None or isinstance(value, str) else msgspec.json.encode(value).decode()
+            for key, value in entries.items()
+        },
+    )

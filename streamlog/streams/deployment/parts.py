@@ -1,0 +1,120 @@
+"""The parts of a planned program that outlive a run: its inputs, stores and repartition topics."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, NamedTuple
+
+from streamlog.streams.deployment.manifest import StorePart
+from streamlog.streams.rows.topology import OLDS, Node, RepartitionNode, Subtopology
+from streamlog.streams.tasks.store_signatures import meanings_of
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
+
+
+class Parts(NamedTuple):
+    """The parts of one version of a program.
+
+    Attributes:
+        inputs: The topics that its group reads.
+        stores: The stores that have a changelog.
+        partitions: The partition count of each of those.
+        moves: The definition of each repartition topic.
+        tables: For each store, the tables whose old rows it retracts or whose rows it mirrors.
+        table_topics: The topic of each `app.table`, by store name.
+        keyed: The inputs whose partitioning decides which task holds the state of a key.
+        shared: The stores after each repartition topic that several steps wrote to in earlier releases.
+    """
+
+    inputs: frozenset[str]
+    stores: dict[str, StorePart]
+    partitions: dict[str, int]
+    moves: dict[str, str]
+    tables: dict[str, frozenset[str]]
+    table_topics: dict[str, str]
+    keyed: frozenset[str]
+    shared: dict[str, list[str]]
+
+    @property
+    def has_state(self) -> bool:
+        """Whether the program needs a manifest."""
+        return bool(self.stores or self.moves)
+
+
+def reached(nodes: Iterable[Node], following: Callable[[Node], Iterable[Node]]) -> set[Node]:
+    """Return some nodes, and all nodes that `following` leads to from them."""
+    found: set[Node] = set()
+    left = list(nodes)
+    while left:
+        node = left.pop()
+        if node not in found:
+            found.add(node)
+            left += following(node)
+    return found
+
+
+def upstream_of(nodes: Iterable[Node]) -> set[Node]:
+    """Return some nodes and all nodes before them."""
+    return reached(nodes, lambda node: node.parents)
+
+
+def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
+    """Describe a program whose topology has been planned."""
+    topology, signatures = program.topology, meanings_of(program)
+    logged = {name: topology.stores[name] for name in signatures}
+    stores = {
+        name: StorePart(
+            signatures[name],
+            _arguments(node, topology.nodes),
+            f"{node.kind} {spec.format.name}",
+            name.startswith(tuple(topology.generated_names)),
+            tuple(sorted(_topics(reached([node], lambda step: step.time_parents)))),
+            tuple(sorted(step.store.name for step in upstream_of(node.parents) if step.store is not None)),
+        )
+        for name, (spec, node) in logged.items()
+    }
+    sends = {move: topic for plan in plans for move, topic in plan.sends.items()}
+    with_stores = [node for _, node in topology.stores.values()]
+    unmoved = reached(with_stores, lambda node: () if isinstance(node, RepartitionNode) else node.parents)
+    return Parts(
+        inputs=_topics(topology.nodes),
+        stores=stores,
+        partitions={node.store.name: plan.partitions for plan in plans for node in plan.nodes if node.store},
+        moves={topic: f"{move.meaning} {_arguments(move, topology.nodes)}" for move, topic in sends.items()},
+        tables={name: tables_of(node) for name, (_, node) in logged.items()},
+        table_topics={
+            name: spec.table_topic for name, (spec, _) in topology.stores.items() if spec.table_topic
+        },
+        keyed=_topics(unmoved),
+        shared={
+            topic: [
+                name for name, (_, node) in logged.items() if upstream_of([node]) & {move, *move.namesakes}
+            ]
+            for move, topic in sends.items()
+            if move.namesakes
+        },
+    )
+
+
+def tables_of(node: Node) -> frozenset[str]:
+    """Return the nearest tables that a store must agree with, because it follows their changes."""
+    found, left = set(), [(node, False)]
+    while left:
+        step, follows = left.pop()
+        follows = follows or OLDS in step.asks or step.kind == "kept" or (step.meets and step.is_table)
+        for parent in step.time_parents:
+            if parent.store is None or not parent.is_table:
+                left.append((parent, follows))
+            elif follows:
+                found.add(parent.store.name)
+    return frozenset(found)
+
+
+def _topics(nodes: Iterable[Node]) -> frozenset[str]:
+    return frozenset(node.topic for node in nodes if node.topic is not None)
+
+
+def _arguments(last: Node, nodes: list[Node]) -> str:
+    before = upstream_of([last])
+    return "; ".join(sorted(node.arguments for node in nodes if node in before and node.arguments))

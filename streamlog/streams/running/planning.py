@@ -1,0 +1,59 @@
+"""Plan a program for the topics of a cluster, and compare it with what its earlier versions have stored."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
+from streamlog.streams.deployment.lifecycle import Deployment
+from streamlog.streams.rows.topology import Subtopology, repartition_topic
+from streamlog.streams.running.copartitioning import restore_input_moves
+from streamlog.streams.running.topics import input_topics
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
+
+
+def plan_topology(program: Program, cluster: Cluster) -> list[Subtopology]:
+    """Plan the topology for the current partition counts. Raise if it has no input, or if one is missing."""
+    if not any(node.topic for node in program.topology.nodes):
+        raise ConfigError(
+            f"application {program.name!r} reads nothing; add a source with app.stream('topic') or "
+            "app.table('topic')",
+            option="topology",
+            value="no source",
+            allowed="a stream or a table",
+        )
+    inputs, existing = input_topics(program), set(cluster.topics)
+    for topic in inputs:
+        if topic not in existing:
+            raise UnknownTopicOrPartitionError(
+                f"application {program.name!r} reads topic {topic!r}, which does not exist; create it "
+                f"first with cluster.create_topic({topic!r})",
+                topic=topic,
+            )
+    moves = existing.intersection(
+        repartition_topic(program.name, name) for name in program.topology.move_names
+    )
+    return program.topology.plan(
+        program.name, {topic: len(cluster.topic(topic)) for topic in (*inputs, *moves)}
+    )
+
+
+def deployment_of(program: Program, cluster: Cluster, plans: list[Subtopology] | None = None) -> Deployment:
+    """Survey the cluster without changing it. A running program passes its `plans`."""
+    if plans is None:
+        restore_input_moves(program, cluster)
+        plans = plan_topology(program, cluster)
+    return Deployment(program, cluster, plans)
+
+
+def checked_deployment(
+    program: Program, cluster: Cluster, plans: list[Subtopology] | None = None
+) -> Deployment:
+    """Return the deployment of a program that is about to run, or raise TopologyChangedError."""
+    deployment = deployment_of(program, cluster, plans)
+    deployment.check()
+    deployment.note_grown_inputs()
+    return deployment

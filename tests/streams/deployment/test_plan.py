@@ -1,0 +1,421 @@
+"""What an application finds when it, its inputs or its offsets have changed, and how each finding is resolved."""
+
+import dataclasses
+import json
+import logging
+
+import pytest
+
+import streamlog
+from streamlog import Streams, col, sum_
+from streamlog.errors import (
+    ConfigError,
+    NotEnoughReplicasError,
+    StreamlogError,
+    TopologyChangedError,
+)
+from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
+from streamlog.streams.running import main_loop, retries
+from streamlog.streams.running.engine import Engine
+from streamlog.testing import read_records
+from tests.waiting import until
+
+USERS = "abcdef"
+
+
+@pytest.fixture
+def cluster():
+    with streamlog.open(":memory:", sync="off") as cluster:
+        cluster.create_topic("clicks", 2, retention_ms=-1)
+        cluster.create_topic("users", 2, cleanup_policy="compact")
+        yield cluster
+
+
+def send(cluster, topic="clicks", **fields):
+    with cluster.producer(key_serializer="str", value_serializer="json") as producer:
+        for user in USERS:
+            producer.send(topic, {"page": "/", "n": 2, "user": user, **fields}, key=user)
+
+
+def built(cluster, build, name="app"):
+    app = Streams(cluster, name)
+    build(app, app.stream("clicks", key="str", value="json"))
+    return app
+
+
+def run(cluster, build, name="app"):
+    app = built(cluster, build, name)
+    app.run(stop_at_end=True)
+    return app
+
+
+def rows(app, store):
+    return {key: value for key, value in app.store(store).items() if value}
+
+
+def refused(cluster, build, name="app"):
+    """Return the application and the kinds of its findings, after checking that it refuses to run."""
+    app = built(cluster, build, name)
+    before = {topic: [part.high_watermark for part in cluster.topic(topic)] for topic in cluster.topics}
+    plan = app.plan()
+    assert before == {
+        topic: [part.high_watermark for part in cluster.topic(topic)] for topic in cluster.topics
+    }
+    assert not plan.can_run
+    with pytest.raises(TopologyChangedError, match="refuses to run"):
+        app.run(stop_at_end=True)
+    return app, [finding.kind for finding in plan.findings if not finding.is_safe]
+
+
+def counting(app, clicks):
+    clicks.group_by_key().count("n")
+
+
+def copying(app, clicks):
+    clicks.to("out")
+
+
+def each(value):
+    return dict.fromkeys(USERS, value)
+
+
+def delete_clicks(cluster):
+    for partition in cluster.topic("clicks"):
+        partition.delete_records(partition.high_watermark)
+
+
+# -- edits ---------------------------------------------------------------------------------------------------
+
+
+def test_store_added_over_a_stream_starts_with_the_next_records(cluster):
+    send(cluster)
+    run(cluster, copying)
+    assert [(found.kind, found.is_safe) for found in built(cluster, counting).plan().findings] == [
+        ("store added", True)
+    ]
+    send(cluster)
+    assert rows(run(cluster, counting), "n") == each(1)
+
+
+@pytest.mark.parametrize(("remedy", "total"), [("reset", 4), ("accept", 2)])
+def test_store_that_returns_after_a_rollback_is_stale(cluster, remedy, total):
+    for build in (counting, copying, copying):
+        send(cluster)
+        run(cluster, build)
+    app, kinds = refused(cluster, counting)
+    assert kinds == ["store returned"]
+    getattr(app, remedy)("n")
+    send(cluster)
+    assert rows(run(cluster, counting), "n") == each(total)
+
+
+def test_store_that_returns_before_any_record_was_read_resumes(cluster):
+    send(cluster)
+    for build in (counting, copying):
+        run(cluster, build)
+    assert rows(run(cluster, counting), "n") == each(1)
+
+
+def test_state_follows_a_generated_name_that_an_edit_has_changed(cluster):
+    send(cluster)
+    run(cluster, lambda app, clicks: clicks.distinct(col.page, within="forever").to("out"))
+
+    def edited(app, clicks):
+        clicks.filter(col.n > 0).distinct(col.page, within="forever").to("out")
+
+    app, kinds = refused(cluster, edited)
+    assert "store renamed" in kinds
+    finding = next(found for found in app.plan().findings if found.was)
+    assert f"streamlog streams accept PROGRAM {finding.name} --was {finding.was}" in str(finding)
+    app.accept(finding.name, was=finding.was)
+    written = len(read_records(cluster, "out"))
+    send(cluster)
+    run(cluster, edited)
+    assert len(read_records(cluster, "out")) == written > 0
+
+
+def test_renamed_store_takes_over_only_state_of_the_same_kind(cluster):
+    send(cluster)
+    run(cluster, counting)
+    with pytest.raises(ConfigError, match="no such store"):
+        built(cluster, lambda app, clicks: clicks.group_by_key().count("m")).accept("m", was="x")
+    with pytest.raises(ConfigError, match="it holds"):
+        built(cluster, lambda app, clicks: clicks.to_table("m")).accept("m", was="n")
+    app = built(cluster, lambda app, clicks: clicks.group_by_key().count("m"))
+    app.accept("m", was="n")
+    send(cluster)
+    app.run(stop_at_end=True)
+    assert rows(app, "m") == each(2)
+
+
+def test_aggregation_added_over_a_table_needs_its_rows(cluster):
+    def by_page(app, clicks):
+        app.table("users", key="str", value="json").group_by(col.page).count("n")
+
+    send(cluster, "users")
+    run(cluster, lambda app, clicks: app.table("users", key="str", value="json"))
+    app, kinds = refused(cluster, by_page)
+    assert kinds == ["store added over a table"]
+    with pytest.raises(ConfigError, match="cannot be accepted"):
+        app.accept("n")
+    app.reset("n")
+    send(cluster, "users", page="/cart")
+    assert rows(run(cluster, by_page), "n") == {"/cart": 6}
+
+
+def test_records_in_a_repartition_topic_are_not_abandoned(cluster):
+    def first(app, clicks):
+        clicks.peek(lambda _: app.stop()).rekey(col.page).repartition().to("out")
+
+    def second(app, clicks):
+        clicks.filter(col.n > 0).rekey(col.page).repartition().to("out")
+
+    send(cluster)
+    built(cluster, first).run()
+    assert refused(cluster, second)[1] == ["records waiting"]
+    run(cluster, first)
+    run(cluster, second)
+    assert len(read_records(cluster, "out")) == 6
+
+
+def test_version_with_other_stores_waits_until_the_old_one_has_stopped(cluster):
+    with built(cluster, copying) as old:
+        until(lambda: cluster.consumer_group("app").members())
+        main_loop.give_back(old.program, cluster)  # as if it ran in another process
+        assert built(cluster, lambda app, clicks: clicks.map(col.n).to("out")).plan().can_run
+        assert refused(cluster, counting)[1] == ["another version running"]
+    assert built(cluster, counting).plan().can_run
+
+
+def test_applications_do_not_share_a_changelog(cluster):
+    send(cluster)
+    run(cluster, lambda app, clicks: clicks.group_by_key().count("eu-n"))
+    other, kinds = refused(cluster, counting, "app-eu")
+    assert kinds == ["topic of another application"]
+    other.reset()
+    assert len(read_records(cluster, "app-eu-n-changelog")) == 6
+
+
+def test_each_repartitioning_has_its_own_topic(cluster):
+    def build(app, clicks):
+        clicks.rekey(col.page).repartition().to("by-page")
+        clicks.rekey(col.user).repartition().to("by-user")
+
+    send(cluster)
+    run(cluster, build)
+    assert [record.key for record in read_records(cluster, "by-page")] == [b"/"] * 6
+    assert sorted(record.key.decode() for record in read_records(cluster, "by-user")) == list(USERS)
+
+
+def test_rows_that_no_longer_fit_the_type_of_their_table_are_reported(cluster, caplog):
+    @dataclasses.dataclass
+    class User:
+        tier: str
+
+    send(cluster, "users")
+    run(cluster, lambda app, clicks: app.table("users", value="json"))
+    run(cluster, lambda app, clicks: app.table("users", value=User))
+    assert "'users'" in caplog.text and "tier" in caplog.text
+
+
+# -- inputs and offsets --------------------------------------------------------------------------------------
+
+
+def test_table_that_was_compacted_during_a_pause_retracts_its_old_rows(cluster):
+    def by_page(app, clicks):
+        app.table("users", key="str", value="json").group_by(col.page).count("n")
+
+    send(cluster, "users")
+    run(cluster, by_page)
+    send(cluster, "users", page="/cart")
+    cluster.clean()
+    assert rows(run(cluster, by_page), "n") == {"/cart": 6}
+
+
+def test_offsets_are_restored_after_a_clean_stop(cluster, caplog):
+    send(cluster)
+    run(cluster, counting)
+    cluster.consumer_group("app").delete()
+    send(cluster)
+    assert rows(run(cluster, counting), "n") == each(2)
+    assert "resumes from its last clean stop" in caplog.text
+
+
+def test_offsets_that_are_lost_after_a_crash_stop_the_application(cluster, monkeypatch):
+    send(cluster)
+    with monkeypatch.context() as patched:
+        patched.setattr("streamlog.streams.deployment.lifecycle.Deployment.on_stopped", lambda self: None)
+        run(cluster, counting)
+    cluster.consumer_group("app").delete()
+    app, kinds = refused(cluster, counting)
+    assert kinds == ["offsets lost"]
+    app.reset()
+    assert rows(run(cluster, counting), "n") == each(1)
+
+
+def test_offsets_that_were_moved_back_need_a_decision(cluster):
+    send(cluster)
+    run(cluster, counting)
+    cluster.consumer_group("app").reset_offsets("earliest", topics=["clicks"])
+    app, kinds = refused(cluster, counting)
+    assert kinds == ["offsets lost"]
+    app.accept("clicks")
+    assert rows(run(cluster, counting), "n") == each(2)
+
+
+def test_accepting_deleted_input_does_not_allow_a_rebuild_that_forgets_more(cluster):
+    send(cluster)
+    run(cluster, counting)
+    send(cluster)
+    delete_clicks(cluster)
+    app, kinds = refused(cluster, counting)
+    assert kinds == ["input deleted"] and "would lack 6 records" in str(app.plan())
+    app.accept("clicks")
+    send(cluster)
+    assert rows(run(cluster, counting), "n") == each(2)
+    with pytest.raises(TopologyChangedError, match=r"no longer has.*app.accept\('clicks'\)"):
+        app.reset("n")
+    app.accept("clicks")
+    app.reset("n")
+    assert rows(run(cluster, counting), "n") == each(1)
+
+
+def test_recreated_table_topic_needs_a_reset(cluster):
+    def by_page(app, clicks):
+        app.table("users", key="str", value="json").group_by(col.page).count("n")
+
+    send(cluster, "users")
+    run(cluster, by_page)
+    cluster.delete_topic("users")
+    cluster.create_topic("users", 2, cleanup_policy="compact")
+    send(cluster, "users", page="/cart")
+    app, kinds = refused(cluster, by_page)
+    assert kinds == ["topic recreated"]
+    app.reset()
+    assert rows(run(cluster, by_page), "n") == {"/cart": 6}
+
+
+def test_added_partitions_stop_a_running_application_and_a_reset_reunites_the_keys(cluster):
+    send(cluster)
+    app = built(cluster, counting)
+    with pytest.raises(TopologyChangedError, match="now has 5 partitions instead of 2"), app:
+        until(lambda: rows(app, "n") == each(1))
+        cluster.topic("clicks").add_partitions(5)
+        send(cluster)
+        until(lambda: app.error is not None)
+    app.reset()
+    assert rows(run(cluster, counting), "n") == each(2)
+
+
+def test_state_from_a_release_without_manifests_resumes(cluster):
+    send(cluster)
+    run(cluster, counting)
+    write_recorded(cluster, "app", {MANIFEST: None, POSITION: None})
+    send(cluster)
+    assert rows(run(cluster, counting), "n") == each(2)
+    write_recorded(cluster, "app", {MANIFEST: None, POSITION: None})
+    cluster.consumer_group("app").delete()
+    assert refused(cluster, counting)[1] == ["offsets lost"]
+
+
+# -- rebuilds ------------------------------------------------------------------------------------------------
+
+
+def test_rebuild_includes_later_stores_and_repeats_no_side_effects(cluster):
+    seen = []
+
+    def build(aggregate):
+        def add(app, clicks):
+            totals = clicks.peek(seen.append).group_by_key().aggregate("n", aggregate)
+            totals.group_by(str).count("histogram").to("out")
+
+        return add
+
+    send(cluster)
+    run(cluster, build(streamlog.count()))
+    written = len(read_records(cluster, "out"))
+    app, _ = refused(cluster, build(sum_(col.n)))
+    app.reset("n")
+    app.run(stop_at_end=True)
+    assert (rows(app, "n"), rows(app, "histogram")) == (each(2), {"2": 6})
+    assert (len(seen), len(read_records(cluster, "out"))) == (6, written)
+
+
+def test_rebuild_refuses_incomplete_input(cluster):
+    send(cluster)
+    app = run(cluster, counting)
+    delete_clicks(cluster)
+    with pytest.raises(TopologyChangedError, match="up to 6 of the records of 'clicks' have been deleted"):
+        app.reset("n")
+    assert rows(run(cluster, counting), "n") == each(1)
+
+
+def test_rebuild_refuses_a_stream_that_compaction_has_thinned_out(cluster):
+    def build(app, clicks):
+        app.stream("users", key="str").group_by_key().count("n")
+
+    for _ in range(3):
+        send(cluster, "users")
+    app = run(cluster, build)
+    app.reset("n")
+    cluster.clean()
+    with pytest.raises(TopologyChangedError, match="compaction may have removed"):
+        app.reset("n")
+    assert rows(run(cluster, build), "n") == each(3)
+
+
+def test_rebuild_refuses_a_store_that_a_timer_changes(cluster):
+    def build(app, clicks):
+        clicks.process(lambda record, state: None, store="due")
+        app.every("1m", store="due")(lambda now_ms, state: None)
+
+    send(cluster)
+    with pytest.raises(TopologyChangedError, match="cannot be repeated"):
+        run(cluster, build).reset("due")
+
+
+# -- nothing stalls silently ---------------------------------------------------------------------------------
+
+
+def test_retried_error_is_logged_and_shown_until_it_ends(cluster, monkeypatch, caplog):
+    def fail(*_):
+        raise NotEnoughReplicasError("too few replicas")
+
+    monkeypatch.setattr(retries, "STALLED_MS", 0)
+    send(cluster)
+    with monkeypatch.context() as patched, built(cluster, counting) as app:
+        patched.setattr(Engine, "_work", fail)
+        send(cluster)
+        until(lambda: "too few replicas" in json.dumps([node.error for node in cluster.flow().nodes]))
+        assert "too few replicas" in str(app.error)
+        patched.undo()
+        until(lambda: rows(app, "n") == each(2) and app.error is None)
+        until(lambda: not any(node.error for node in cluster.flow().nodes))
+    assert any(
+        record.levelno == logging.WARNING and "too few replicas" in record.message
+        for record in caplog.records
+    )
+
+
+def test_refusal_is_shown_in_the_flow(cluster):
+    send(cluster)
+    run(cluster, counting)
+    refused(cluster, lambda app, clicks: clicks.group_by_key().aggregate("n", sum_(col.n)))
+    assert any("app.reset('n')" in (node.error or "") for node in cluster.flow().nodes)
+
+
+def test_query_gets_advice_in_terms_of_sql(cluster):
+    create = "CREATE TABLE totals AS SELECT id, COUNT(*) AS n FROM visits GROUP BY id"
+    insert = "INSERT INTO visits VALUES " + ", ".join(f"('{user}', '/')" for user in USERS)
+    cluster.sql("CREATE STREAM visits (id STRING KEY, page STRING) WITH (partitions=2)")
+    for statement in (create, insert, "SELECT * FROM totals", "PAUSE totals"):
+        cluster.sql(statement)
+    cluster.topic("visits").add_partitions(5)
+    cluster.sql(insert)
+    with pytest.raises(StreamlogError, match="DROP its stream or table") as caught:
+        cluster.sql("RESUME totals")
+        cluster.sql("SELECT * FROM totals")
+    assert "app." not in str(caught.value)
+    cluster.sql("DROP TABLE totals DELETE TOPIC")
+    cluster.sql(create)
+    assert dict(map(tuple, cluster.sql("SELECT * FROM totals"))) == each(2)
