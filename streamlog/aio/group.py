@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
-from streamlog.client.groups.consumer_group import clock_of, prepare_outputs
+from streamlog.client.groups.consumer_group import prepare_outputs, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.worker import Run, Worker
 from streamlog.client.report import Report
@@ -30,11 +30,11 @@ from streamlog.record import Record, TopicPartition
 if TYPE_CHECKING:
     from datetime import timedelta
 
-    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
     from streamlog.client.groups.consumer_group import GroupMember
 
-POLL_SECONDS: Final = 30.0
+POLL_SECONDS: Final = 1.0
+T = TypeVar("T")
 
 
 class ConsumerGroup:
@@ -235,20 +235,18 @@ class ConsumerGroup:
             ```
         """
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
-        run = _Run(self.group_id, clock_of(self._blocking), handler, workers, policy)
+        run = _Run(self._blocking, handler, workers, policy)
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
         self._run = run
         try:
-            if dead_letters is not None:
-                run.letters = await self._workers.call(prepare_outputs, self._blocking, None, dead_letters)
-            await run.run(
-                [
-                    self.consumer(enable_auto_commit=False, stop_at_end=stop_at_end, **options)
-                    for _ in range(workers)
-                ],
-                self._workers,
-            )
+            with stoppable(run):
+                if dead_letters is not None:
+                    run.letters = await self._workers.call(
+                        prepare_outputs, self._blocking, None, dead_letters
+                    )
+                members = run.member_options({**options, "stop_at_end": stop_at_end})
+                await run.run([self.consumer(**own) for own in members], self._workers)
         finally:
             self._run = None
             run.log.flush()
@@ -261,8 +259,6 @@ class ConsumerGroup:
 
         Records that are being handled are finished and committed. Call this from the event loop's thread.
         """
-        if self._run is not None:
-            self._run.stop()
         self._blocking.stop()
 
 
@@ -289,7 +285,7 @@ class _Run(Run):
             raise errors[0]
 
     def stop(self) -> None:
-        self.is_stopping = True
+        super().stop()
         for member in self._members:
             member.wakeup()
 
@@ -334,8 +330,5 @@ class _Worker(Worker):
     async def _sleep(self, ms: int) -> None:
         await asyncio.sleep(ms / 1000)
 
-    async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
-        await self._threads.call(letters.write, record, error)
-
-    def _accept(self, record: Record, result: Any) -> None:
-        """Ignore the handler's result."""
+    async def _call(self, function: Callable[[], T]) -> T:
+        return await self._threads.call(function)

@@ -13,7 +13,7 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent import futures
 from contextvars import copy_context
 from functools import partial
@@ -67,7 +67,11 @@ def in_loop(function: Any) -> Any:
 
     async def called(arguments: tuple[Any, ...]) -> Any:
         result = function(*arguments)
-        return await result if isinstance(result, Awaitable) else result
+        if isinstance(result, Awaitable):
+            result = await result
+        if isinstance(result, AsyncGenerator):
+            return [output async for output in result]
+        return list(result) if isinstance(result, Generator) else result
 
     def call(*arguments: Any) -> Any:
         if loop.is_closed():

@@ -230,7 +230,7 @@ def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Rea
     with _snapshots(cluster) as snapshots:
         for group in groups:
             committed = group.machine.all_committed()
-            view = group.view
+            view, read = group.view, {tp.topic for tp in committed}
             assigned = {tp.topic for tp in view.owners()} if view.protocol_type == "consumer" else ()
             for tp in partitions_read(
                 assigned, committed, lambda name: len(topics[name].partitions) if name in topics else 0
@@ -240,7 +240,9 @@ def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Rea
                     continue
                 state = _log_state(*host, tp, image)
                 start, end = (0, 0) if state is None else (state.log_start_offset, state.high_watermark)
-                lag, missed = partition_lag(committed[tp].offset if tp in committed else None, start, end)
+                lag, missed = partition_lag(
+                    committed[tp].offset if tp in committed else None, start, end, tp.topic in read
+                )
                 tags = {"group": group.name, "topic": tp.topic, "partition": str(tp.partition)}
                 yield full_name(GROUP_LAG, tags), {"lag": lag, "missed": missed}
 

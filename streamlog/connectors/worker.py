@@ -25,6 +25,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.flow_registry import publish
 from streamlog.client.cluster.internals import is_shared, runtime_of
 from streamlog.client.cluster.letters import make_topic
+from streamlog.client.groups.consumer_group import check_letters_unread
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of
@@ -172,6 +173,7 @@ class Worker:
                 f"connector {name!r}: {problem}; available topics: {', '.join(self._cluster.topics) or 'none'}",
                 topic=missing[0] if missing else "",
             )
+        check_letters_unread(f"connector {name!r}", tuple(names), checked.errors_deadletterqueue_topic_name)
         _make_dead_letters(self._cluster, checked, names)
         self._add(SinkConnector(self._cluster, name, checked, sink, names))
 

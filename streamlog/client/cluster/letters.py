@@ -11,6 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Mapping
 from functools import cached_property
+from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
@@ -19,11 +20,12 @@ from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, r
 from streamlog.client.cluster.flow_registry import Component, publish
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
-from streamlog.client.groups.resent_copies import handling_group, original_of
+from streamlog.client.groups.resent_copies import original_of
+from streamlog.client.groups.worker import Worker, current_worker
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.record import NO_TIMESTAMP, Headers, Record
-from streamlog.runtime import new_lock
+from streamlog.runtime import WARNING, Logger, new_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -37,6 +39,8 @@ ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
 MESSAGE_CHARS_MAX: Final = 10_000
 KEPT: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
 ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
+EARLIER: Final = "__streamlog.earlier."
+"""The prefix for the error headers of a record that was a dead letter itself when it failed."""
 
 
 def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
@@ -50,8 +54,20 @@ def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
 
 
 def own_headers(letter: Record) -> Headers:
-    """Return a record's original headers, without the error headers."""
-    return tuple(header for header in letter.headers if not ERROR_HEADER.fullmatch(header[0]))
+    """Return the headers that a letter's original had."""
+    return tuple(
+        (name.removeprefix(EARLIER), value)
+        for name, value in letter.headers
+        if not ERROR_HEADER.fullmatch(name)
+    )
+
+
+def _carried_headers(original: Record) -> Headers:
+    """Return a record's headers for its letter, where they must not be mistaken for the new error's."""
+    return tuple(
+        (EARLIER + name if ERROR_HEADER.fullmatch(name) or name.startswith(EARLIER) else name, value)
+        for name, value in original.headers
+    )
 
 
 def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
@@ -101,7 +117,7 @@ class LetterTopic:
         record immediately. It then gets the current time, and the record's timestamp goes into a header.
         """
         original = original_of(original)
-        timestamp, headers = original.timestamp, (*own_headers(original), *about)
+        timestamp, headers = original.timestamp, (*_carried_headers(original), *about)
         if timestamp != NO_TIMESTAMP and self._expires:
             headers += ((PREFIX + "timestamp", b"%d" % timestamp),)
             timestamp = runtime_of(self._cluster).clock.wall_ms()
@@ -113,25 +129,33 @@ class LetterTopic:
 class DeadLetters(LetterTopic):
     """Builds and writes the dead letters of records that a handler has failed on. Any thread may use it."""
 
-    def __init__(self, cluster: Cluster, topic: str, group_id: str | None = None) -> None:
+    def __init__(self, cluster: Cluster, topic: str) -> None:
         super().__init__(cluster, topic)
-        self._group_id = group_id
         self._lock = new_lock()
         self._producer: Producer | None = None
 
-    def letter(self, record: Record, error: Exception) -> Record:
-        """Return the dead letter for a record, with the key and value as they are stored."""
+    def letter(self, record: Record, error: Exception, worker: Worker | None) -> Record:
+        """Return the dead letter for a record, with the key and value as they are stored.
+
+        `worker` has polled the record. It is None in a poll loop of the application's own.
+        """
         facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset}
-        group_id = self._group_id or handling_group.get()
-        about = headers_about(facts if group_id is None else {**facts, "group": group_id}, error)
-        stored = self._stored(record)
-        if stored is None:
+        about = headers_about(facts if worker is None else {**facts, "group": worker.group_id}, error)
+        stored = record if worker is None else worker.stored(record)
+        is_raw = worker is not None and all(
+            type(part) in (bytes, NoneType) for part in (stored.key, stored.value)
+        )
+        if (found := stored if is_raw else self._read_again(record)) is None:
+            message = (
+                "the dead letter of record %d of %s-%d has no key or value, because the record was deleted"
+            )
+            Logger("streamlog.consumer").log(WARNING, message, record.offset, record.topic, record.partition)
             return self.dated(
                 replace(record, key=None, value=None), (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED)
             )
-        return self.dated(stored, about)
+        return self.dated(found, about)
 
-    def _stored(self, record: Record) -> Record | None:
+    def _read_again(self, record: Record) -> Record | None:
         """Read a record again, because it may have been deserialized. Return None if it has been deleted."""
         try:
             found = self._cluster.topic(record.topic)[record.partition].read(record.offset, 1)
@@ -139,9 +163,9 @@ class DeadLetters(LetterTopic):
             return None
         return found[0] if found and found[0].offset == record.offset else None
 
-    def write(self, record: Record, error: Exception) -> None:
+    def write(self, record: Record, error: Exception, worker: Worker | None = None) -> None:
         """Write the dead letter for a record, and wait until it is acknowledged."""
-        letter = self.letter(record, error)
+        letter = self.letter(record, error, worker or current_worker.get())
         with self._lock:
             if self._producer is None:
                 self._producer = self._cluster.producer(max_request_size=LETTER_BYTES_MAX)
@@ -168,4 +192,4 @@ def open_outputs(
     if dead_letters is None:
         return None
     make_topic(cluster, dead_letters, sorted(set(inputs).intersection(cluster.topics)))
-    return DeadLetters(cluster, dead_letters, group_id)
+    return DeadLetters(cluster, dead_letters)

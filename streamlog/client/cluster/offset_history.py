@@ -91,10 +91,11 @@ class OffsetHistory:
             message = "group %r may not notice if its offsets expire, because it could not save a copy: %s"
             Logger("streamlog.consumer").log(WARNING, message, self._group_id, error)
 
-    def forget(self) -> None:
-        """Delete the copy, because the group was deleted on purpose."""
-        if self._saved():
+    def forget(self) -> bool:
+        """Delete the copy, because the group was deleted on purpose. Return whether there was one."""
+        if has_copy := bool(self._saved()):
             write_value(self._cluster, self._key, None)
+        return has_copy
 
     def _saved(self) -> _Saved:
         with suppress(AuthorizationError, msgspec.DecodeError):

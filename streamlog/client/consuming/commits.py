@@ -156,6 +156,14 @@ class Commits:
         """Whether an explicit commit of the positions would store anything."""
         return bool(self._positions(True))
 
+    def never_committed(self) -> dict[TopicPartition, int]:
+        """Return the position in each partition that has no committed offset."""
+        return {
+            tp: assigned.position
+            for tp, assigned in self._assigned.items()
+            if assigned.committed_position == UNKNOWN_OFFSET != assigned.position
+        }
+
     def pending_auto_commit(self) -> dict[TopicPartition, int]:
         """Return the offsets that an auto-commit would store now."""
         return {tp: position.offset for tp, position in self._positions().items()} if self._automatic else {}
@@ -197,7 +205,16 @@ class Commits:
                 continue
             if not skips_start or not position == assigned.reset_position == 0:
                 found[tp] = OffsetAndMetadata(position, leader_epoch=assigned.read_epoch())
-        return found
+        return found | self._unnamed_topics(found) if skips_start else found
+
+    def _unnamed_topics(self, moved: Collection[TopicPartition]) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return offset 0 for the topics without any commit, once another topic has one.
+
+        Only commits tell which topics a stopped group reads, so its lag would omit them.
+        """
+        starts = {tp for tp, position in self.never_committed().items() if not position and tp not in moved}
+        named = {tp.topic for tp in self._assigned.keys() - starts}
+        return {tp: OffsetAndMetadata(0) for tp in starts if named and tp.topic not in named}
 
     # -- explicit commits ----------------------------------------------------------------------------------
 

@@ -98,6 +98,8 @@ class ConsumerEngine:
         self.assignment = Assignment(self)
         self.ends = EndOffsets(self)
         self.commits = Commits(self)
+        self.last_stored: list[Record] = []
+        """The records of the last poll before deserialization. It is empty if there are no deserializers."""
         self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
         """An optional fast path, set by the backend, that takes the maximum number of records to return.
 
@@ -331,6 +333,7 @@ class ConsumerEngine:
             is_first = result is None  # otherwise the calls below continue the same fetch
         key, value = self.deserialize_key, self.deserialize_value
         records: list[Record] = []
+        self.last_stored = []
         try:
             while True:
                 assigned = self.next_filled() if filled else None
@@ -339,7 +342,10 @@ class ConsumerEngine:
                     is_first = False
                     if assigned is None:
                         return records
+                buffer, start = assigned.buffer, assigned.next_index
                 taken = assigned.take(count_max - len(records), key, value)
+                if key is not None or value is not None:
+                    self.last_stored += buffer[start : start + len(taken)]
                 if not assigned.buffer:
                     filled.pop(assigned, None)
                 if records:

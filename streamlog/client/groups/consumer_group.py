@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 from re import Pattern
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -12,7 +13,6 @@ import msgspec
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.group_offsets import GroupOffsets
-from streamlog.client.groups.handling import GroupRun
 from streamlog.client.report import Report
 from streamlog.client.retrying import retried
 from streamlog.config import ConsumerConfig
@@ -27,10 +27,15 @@ if TYPE_CHECKING:
 
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.letters import DeadLetters
+    from streamlog.client.groups.handling import GroupRun
+    from streamlog.client.groups.worker import Run
     from streamlog.runtime.clock import Clock
 
 Position = str | int | Mapping[TopicPartition, int]
-_runs: WeakKeyDictionary[Backend, dict[str, dict[GroupRun, None]]] = WeakKeyDictionary()
+SINK_PREFIX: Final = "connect-"
+RESET: Final = "streamlog.reset"
+"""The metadata of a sink's offsets after `reset_offsets`. A sink that stores its own positions adopts those."""
+_runs: WeakKeyDictionary[Backend, dict[str, dict[Run, None]]] = WeakKeyDictionary()
 """The active runs by group id, so that `stop` also ends runs started through another `ConsumerGroup`."""
 
 
@@ -79,7 +84,7 @@ class ConsumerGroup:
         make_consumer: Callable[[ConsumerConfig], Consumer],
         on_reset: Callable[[str], None] = lambda group_id: None,
         open_outputs: Callable[[str, list[str], str | None, str | None], DeadLetters | None] | None = None,
-        on_delete: Callable[[], None] = lambda: None,
+        on_delete: Callable[[], bool] = lambda: False,
     ) -> None:
         self._on_delete = on_delete
         self._open_outputs = open_outputs
@@ -272,7 +277,7 @@ class ConsumerGroup:
             chosen = None if topics is None else {topics} if isinstance(topics, str) else set(topics)
             target = self._offsets.target(to, self.topics, chosen)
             if target and not dry_run:
-                self._offsets.store(target)
+                self._offsets.store(target, RESET if self.group_id.startswith(SINK_PREFIX) else "")
                 self._on_reset(self.group_id)
             return target
 
@@ -287,9 +292,10 @@ class ConsumerGroup:
         try:
             self._backend.call_group(self.group_id, events.DeleteGroup(token=0))
         except GroupIdNotFoundError:
-            self._on_delete()  # it may have expired
-            raise
-        self._on_delete()
+            if not self._on_delete():  # else its offsets have expired, and their copy has now been deleted
+                raise
+        else:
+            self._on_delete()
         self._on_reset(self.group_id)
 
     # -- running a handler -----------------------------------------------------------------------------------
@@ -346,6 +352,8 @@ class ConsumerGroup:
             ```
         """
         options["stop_at_end"] = stop_at_end
+        from streamlog.client.groups.handling import GroupRun
+
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
         return execute_run(self, GroupRun(self._backend, self, handler, workers, policy, options))
 
@@ -362,13 +370,26 @@ class ConsumerGroup:
 
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
-    """Execute a run, registering it so that the group's `stop` can end it."""
-    group._runs[run] = None
-    try:
+    """Execute a blocking run."""
+    with stoppable(run):
         run.run(prepare_outputs(group, run.to, run.policy.dead_letters))
-    finally:
-        group._runs.pop(run, None)
     return run.report()
+
+
+@contextmanager
+def stoppable(run: Run) -> Iterator[None]:
+    """Let `stop` end a run, through any handle of its group."""
+    run.group._runs[run] = None
+    try:
+        yield
+    finally:
+        run.group._runs.pop(run, None)
+
+
+def committed_reader(group: ConsumerGroup) -> Consumer:
+    """Create a read_committed consumer that is not a member of the group."""
+    options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
+    return group._make_consumer(ConsumerConfig.from_options(options, None))
 
 
 def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | None) -> DeadLetters | None:
@@ -380,15 +401,22 @@ def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | No
     topics = group._topics
     if group._open_outputs is None or topics is None or (to is None and dead_letters is None):
         return None
+    check_letters_unread(f"group {group.group_id!r}", topics, dead_letters)
+    return group._open_outputs(group.group_id, group._own_topics(), to, dead_letters)
+
+
+def check_letters_unread(
+    reader: str, topics: tuple[str, ...] | Pattern[str], dead_letters: str | None
+) -> None:
+    """Raise ConfigError if a group or sink would consume its own dead letters."""
     if dead_letters and (dead_letters in topics if isinstance(topics, tuple) else topics.match(dead_letters)):
         raise ConfigError(
-            f"invalid dead_letters={dead_letters!r}: group {group.group_id!r} reads that topic, so it would "
-            "process its own dead letters forever",
+            f"invalid dead_letters={dead_letters!r}: {reader} reads that topic, so it would process its own "
+            "dead letters forever",
             option="dead_letters",
             value=dead_letters,
             allowed="a topic that the group does not read",
         )
-    return group._open_outputs(group.group_id, group._own_topics(), to, dead_letters)
 
 
 def clock_of(group: ConsumerGroup) -> Clock:

@@ -81,9 +81,9 @@ class GroupOffsets:
             wanted = {tp: self._target(to, tp, committed) for tp in partitions}
         return {tp: self._within_log(tp, offset) for tp, offset in wanted.items()}
 
-    def store(self, offsets: Offsets) -> None:
+    def store(self, offsets: Offsets, metadata: str = "") -> None:
         """Commit offsets for the group, which must have no live members."""
-        positions = {tp: OffsetAndMetadata(offset) for tp, offset in offsets.items()}
+        positions = {tp: OffsetAndMetadata(offset, metadata) for tp, offset in offsets.items()}
         event = events.OffsetCommit(token=0, offsets=positions)
         reply: events.OffsetCommitReply = self._backend.call_group(self._group_id, event)
         for error in reply.errors.values():

@@ -49,14 +49,13 @@ class GroupRun(Run):
         policy: ErrorPolicy,
         options: Mapping[str, Any],
     ) -> None:
-        super().__init__(group.group_id, backend.runtime.clock, handler, workers, policy)
+        super().__init__(group, handler, workers, policy)
         check_blocking(handler)
         self._runtime = backend.runtime
-        self._group = group
-        self._workers = workers
-        self._member_options = {**options, "enable_auto_commit": False}
+        self._options = options
         self._first_error: BaseException | None = None
-        self._consumers: list[Consumer] = []
+        self._consumers: dict[Consumer, dict[str, Any]] = {}
+        """The members, with their options."""
         self._begun: dict[Consumer, bool] = {}
         """For each member, True if its worker has started, or False if it was cancelled before starting."""
         self._ended: dict[Consumer, None] = {}
@@ -78,8 +77,8 @@ class GroupRun(Run):
 
     def _run_workers(self) -> None:
         try:
-            for _ in range(self._workers):
-                self._consumers.append(self._group.consumer(**self._member_options))
+            for options in self.member_options(self._options):
+                self._consumers[self.group.consumer(**options)] = options
         except BaseException:
             for consumer in self._consumers:
                 consumer.close()
@@ -120,8 +119,8 @@ class GroupRun(Run):
             task.join()
 
     def stop(self) -> None:
-        self.is_stopping = True
-        for consumer in self._consumers:
+        super().stop()
+        for consumer in self._consumers.copy():
             consumer.wakeup()
 
     def _work(self, consumer: Consumer) -> None:

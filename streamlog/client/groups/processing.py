@@ -116,7 +116,7 @@ class ProcessRun(GroupRun):
         return self.recorder.report(has_output=True)
 
     def _run_workers(self) -> None:
-        self.history.check(self._group.topics)
+        self.history.check(self.group.topics)
         try:
             super()._run_workers()
         finally:
@@ -124,7 +124,7 @@ class ProcessRun(GroupRun):
 
     def _consume(self, consumer: Consumer) -> None:
         names, token, number = _names_in_use.setdefault(self._backend, {}), object(), 0
-        while names.setdefault(name := f"{self._group.group_id}-process-{number}", token) is not token:
+        while names.setdefault(name := f"{self.group.group_id}-process-{number}", token) is not token:
             # Use the lowest free transactional id, so that a restarted process reuses it and aborts any
             # transaction that was left open.
             number += 1
@@ -166,8 +166,8 @@ class ProcessRun(GroupRun):
                 return
             first.close()  # its positions may be uncommitted; a new consumer fetches the committed ones
             waiter.wait(PAUSE_MS)
-            consumer = self._group.consumer(**self._member_options)
-            self._consumers.append(consumer)
+            consumer = self.group.consumer(**self._consumers[first])
+            self._consumers[consumer] = self._consumers[first]
 
     def outputs_of(self, producer: Producer, record: Record) -> list[tuple[str | None, Output]]:
         """Call the handler and return its serialized outputs, each with its topic (None if it has none)."""
@@ -253,7 +253,7 @@ class _ProcessWorker(Worker):
             self._outputs[topic or ""].append(output)
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
-        self._outputs[letters.topic].append(letters.letter(record, error))
+        self._outputs[letters.topic].append(letters.letter(record, error, self))
 
     async def _step(self) -> BaseException | None:
         """Process one poll in one transaction."""

@@ -12,22 +12,22 @@ therefore does not make that topic's readers skip it.
 
 from __future__ import annotations
 
-from contextvars import ContextVar
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.record import TopicPartition
+
 if TYPE_CHECKING:
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.columns import Columns
     from streamlog.record import Headers, Record
 
+POLL_SECONDS: Final = 0.25
 TIMESTAMP: Final = "__streamlog.resent.timestamp"
 GROUP: Final = "__streamlog.resent.group"
 TOPIC: Final = "__streamlog.resent.topic"
-
-handling_group: Final[ContextVar[str | None]] = ContextVar("streamlog.handling_group", default=None)
-"""The group whose worker is running in this context, for dead letters that an `on_error` function writes."""
 
 
 def copy_headers(topic: str, group_id: str | None, timestamp: int) -> Headers:
@@ -72,6 +72,26 @@ def records_for(group_id: str, records: list[Record]) -> list[Record]:
 def original_of(record: Record) -> Record:
     """Return a copy with the timestamp and headers of its original, and any other record unchanged."""
     return record_for(None, record) or record
+
+
+def committed_among(reader: Consumer, copies: list[Record]) -> dict[tuple[str, int, int], bool]:
+    """Return whether the transaction of each copy has committed, by topic, partition and offset.
+
+    `reader` is a read_committed consumer. Copies in an open transaction are left out.
+    """
+    offsets: dict[TopicPartition, list[int]] = {}
+    for copy in copies:
+        offsets.setdefault(TopicPartition(copy.topic, copy.partition), []).append(copy.offset)
+    outcomes: dict[tuple[str, int, int], bool] = {}
+    for tp, wanted in offsets.items():
+        reader.assign([tp])
+        first, end = reader.beginning_offsets([tp])[tp], reader.end_offsets([tp])[tp]
+        reader.seek(tp, max(first, wanted[0]))
+        seen: set[int] = set()
+        while reader.position(tp) < min(end, wanted[-1] + 1):
+            seen.update(*(columns.offsets for columns in reader.poll_columns(POLL_SECONDS, fields=())))
+        outcomes |= {(*tp, offset): offset < first or offset in seen for offset in wanted if offset < end}
+    return outcomes
 
 
 def columns_for(group_id: str, columns: Columns) -> Columns:

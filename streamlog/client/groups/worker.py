@@ -15,13 +15,17 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from types import CoroutineType
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from contextvars import ContextVar
+from functools import partial
+from inspect import GEN_CREATED, getgeneratorstate
+from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
+from streamlog.client.groups.consumer_group import ConsumerGroup, clock_of, committed_reader
 from streamlog.client.groups.pacing import Pacing
-from streamlog.client.groups.resent_copies import handling_group, record_for
+from streamlog.client.groups.resent_copies import committed_among, record_for
 from streamlog.client.recording import HandlerRecorder
 from streamlog.errors import (
     CommitFailedError,
@@ -38,21 +42,26 @@ from streamlog.runtime.limited_log import LimitedLog
 if TYPE_CHECKING:
     from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.error_policy import ErrorPolicy
-    from streamlog.runtime.clock import Clock
 
 POLL_SECONDS: Final = 0.25
 SLICE_MS: Final = 100
 """The interval at which a waiting worker checks whether it should stop or rejoin."""
 WORKERS_MAX: Final = 1000
 
+EXPULSIONS_MAX: Final = 3
+"""A run ends if a worker is removed from its group this often in a row, because no commit would ever succeed."""
+
 T = TypeVar("T")
+
+current_worker: Final[ContextVar[Worker | None]] = ContextVar("streamlog.current_worker", default=None)
+"""The worker that is running in this context, for dead letters that an `on_error` function writes."""
 
 
 class Run:
     """The state that the workers of one call of `run` or `process` share."""
 
     def __init__(
-        self, group_id: str, clock: Clock, handler: Callable[[Record], Any], workers: int, policy: ErrorPolicy
+        self, group: ConsumerGroup, handler: Callable[[Record], Any], workers: int, policy: ErrorPolicy
     ) -> None:
         """Raise ConfigError if `handler` or `workers` is invalid."""
         if isinstance(workers, bool) or not isinstance(workers, int) or not 1 <= workers <= WORKERS_MAX:
@@ -69,11 +78,32 @@ class Run:
                 value=handler,
                 allowed="a callable (record)",
             )
-        self.group_id, self.clock, self.handler, self.policy = group_id, clock, handler, policy
+        group_id, clock = group.group_id, clock_of(group)
+        self.group, self.group_id, self.clock, self.handler, self.policy = (
+            group,
+            group_id,
+            clock,
+            handler,
+            policy,
+        )
+        self.workers = workers
         self.letters: DeadLetters | None = None
         self.is_stopping = False
         self.recorder = HandlerRecorder(group_id, clock)
         self.log = LimitedLog("streamlog.consumer", f"group {group_id!r}", clock)
+
+    def stop(self) -> None:
+        """Make the workers finish their current records, commit and end. Any thread may call this."""
+        self.is_stopping = True
+
+    def member_options(self, options: Mapping[str, Any]) -> list[dict[str, Any]]:
+        """Return the consumer options of each worker. Static members get IDs that end in their numbers."""
+        own = {**options, "enable_auto_commit": False}
+        named = {name: value for name, value in own.items() if name == "group_instance_id"}
+        instance_id = self.group.config.replaced(named, options.get("config")).group_instance_id
+        if instance_id is None or self.workers == 1:
+            return [own] * self.workers
+        return [{**own, "group_instance_id": f"{instance_id}-{number}"} for number in range(self.workers)]
 
 
 class Handled(NamedTuple):
@@ -108,13 +138,16 @@ class Worker:
     """The types of the results of the handler and `on_error` that are awaited."""
 
     def __init__(self, run: Run) -> None:
-        self._run = run
+        self._run, self.group_id = run, run.group_id
         self._attempt = run.handler
         self._now_ms, self._now_us = run.clock.monotonic_ms, run.clock.monotonic_us
         self._pacing: Pacing | None = None
         self._until_ms = 0
         self._done = self._skipped = 0
         self._retries: dict[tuple[str, int], _Retry] = {}
+        self._copies: dict[tuple[str, int, int], bool] = {}
+        """Whether the resent copies of the current poll are committed, as far as that is known."""
+        self._expulsions = 0
         self._must_repeat = False
         """Whether the last commit was rejected, so that the worker polls again even at the end."""
 
@@ -135,8 +168,8 @@ class Worker:
     async def _sleep(self, ms: int) -> None:
         engine_of(self.consumer).runtime.waiter().wait(ms)
 
-    async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
-        letters.write(record, error)
+    async def _call(self, function: Callable[[], T]) -> T:
+        return function()
 
     # -- polling and committing ------------------------------------------------------------------------------
 
@@ -146,7 +179,7 @@ class Worker:
         The handler's error is not raised, because a coroutine would replace a StopIteration.
         """
         run = self._run
-        handling_group.set(run.group_id)
+        current_worker.set(self)
         while not run.is_stopping and (self._must_repeat or not await self._is_at_end()):
             self._must_repeat = False
             run.log.flush_if_due()
@@ -164,13 +197,19 @@ class Worker:
         finally:
             latest = {(record.topic, record.partition): record for record in handled.records}
             offsets = {TopicPartition(*place): record.offset + 1 for place, record in latest.items()}
-            if offsets and await self._commit(offsets, len(handled.records)):
+            if offsets and await self._commit(self._starts(rest) | offsets, len(handled.records)):
                 self._report(handled)
         if self._must_repeat:
             return handled.failure or self._poll_interval_error()
         if not is_last and engine_of(self.consumer).commits.has_moved:
             await self._commit(None, 0)  # past transaction markers and deleted records, so the lag reaches 0
         return handled.failure
+
+    def _starts(self, rest: list[Record]) -> dict[TopicPartition, int]:
+        """Return where the group starts in partitions without a commit, so that earlier records are not missed."""
+        starts = engine_of(self.consumer).commits.never_committed()
+        firsts = _first_offsets(rest) if starts else {}
+        return {tp: offset for tp, position in starts.items() if (offset := firsts.get(tp, position))}
 
     async def _poll_and_handle(self, records_max: int | None = None) -> tuple[Handled, list[Record]]:
         """Poll once and handle the records. Also return those that are left, which the caller must rewind."""
@@ -190,8 +229,7 @@ class Worker:
 
     async def _rewind(self, records: list[Record]) -> None:
         """Make the next polls return records again that the last one returned."""
-        firsts = {(record.topic, record.partition): record.offset for record in reversed(records)}
-        for place, offset in firsts.items():
+        for place, offset in _first_offsets(records).items():
             await self._seek(TopicPartition(*place), offset)
 
     async def _commit(self, offsets: dict[TopicPartition, int] | None, count: int) -> bool:
@@ -214,11 +252,14 @@ class Worker:
     def _poll_interval_error(self) -> CommitFailedError | None:
         """Return the error to raise if the member was removed because one record took too long.
 
-        The run stops because every retry of that record would time out too. This applies only if `on_error`
-        is "raise"; otherwise the member rejoins and retries.
+        The run stops because every retry of that record would time out too. Unless `on_error` is "raise", the
+        member first rejoins and tries again a few times.
         """
         membership, config = engine_of(self.consumer).membership, self.consumer.config
-        if self._run.policy.on_error != "raise" or membership is None or not membership.is_expelled:
+        if membership is None or not membership.is_expelled:
+            return None
+        self._expulsions += 1
+        if self._run.policy.on_error != "raise" and self._expulsions < EXPULSIONS_MAX:
             return None
         return CommitFailedError(
             f"this worker was removed from group {config.group_id!r} because its handler spent more than "
@@ -229,6 +270,7 @@ class Worker:
         )
 
     def _report(self, handled: Handled, written: int = 0) -> None:
+        self._expulsions = 0
         self._run.recorder.add_poll(
             handled.records, handled.started_us, handled.ended_us, handled.skipped, written
         )
@@ -241,6 +283,7 @@ class Worker:
         pacing = self._pacing = self._pacing or Pacing(config, config.max_poll_records)
         started_us, self._until_ms = self._now_us(), self._now_ms() + pacing.interval_ms
         self._done = self._skipped = 0
+        self._copies = {}
         failure: BaseException | None = None
         try:
             await self._handle_each(records)
@@ -263,6 +306,8 @@ class Worker:
             if run.is_stopping:
                 return
             record = record_for(run.group_id, polled) if polled.headers else polled
+            if record is not polled and record is not None and not await self._is_committed(polled, records):
+                record = None
             retry = retries.pop((polled.topic, polled.partition), None) if retries else None
             if record is None:
                 result = None
@@ -284,11 +329,36 @@ class Worker:
             if finished_ms >= until_ms or (membership.changes and membership.must_rejoin):
                 return
 
+    async def _is_committed(self, copy: Record, records: list[Record]) -> bool:
+        """Return False for the copy of an interrupted resend, which read_uncommitted returns too."""
+        if self.consumer.config.isolation_level == "read_committed":
+            return True
+
+        def check() -> dict[tuple[str, int, int], bool]:
+            copies = [record for record in records if record_for(self.group_id, record) not in (None, record)]
+            with committed_reader(self._run.group) as reader:
+                return committed_among(reader, copies)
+
+        place = copy.topic, copy.partition, copy.offset
+        if place not in self._copies:
+            self._copies = await self._call(check)
+        if place not in self._copies:  # its transaction is still open
+            await self._sleep(SLICE_MS)
+            raise _PollEnded
+        return self._copies[place]
+
     def _accept(self, record: Record, result: Any) -> None:
         """Take the handler's result. An error raised here ends the run, whatever `on_error` is."""
-        if type(result) is CoroutineType:
-            result.close()  # the coroutine has not started
-            raise unawaited_error(self._run.handler)
+        check_finished("handler", self._run.handler, result)
+
+    def stored(self, record: Record) -> Record:
+        """Return a record of the current poll with its key and value as they are stored."""
+        place = record.offset, record.partition, record.topic
+        polled = engine_of(self.consumer).last_stored
+        return next((raw for raw in polled if (raw.offset, raw.partition, raw.topic) == place), record)
+
+    async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
+        await self._call(partial(letters.write, record, error, self))
 
     async def _retry(self, record: Record, retry: _Retry | None) -> Any:
         """Call the handler until it succeeds or the record is skipped. Return its result, if any."""
@@ -337,7 +407,8 @@ class Worker:
             try:
                 result = policy.on_error(record, error)
                 if isinstance(result, self.awaited):
-                    await result
+                    result = await result
+                check_finished("on_error", policy.on_error, result)
             except Exception as final:
                 raise _Failed(final) from None
         place, reason = _place_of(record), describe_error(error)
@@ -379,15 +450,36 @@ def complete(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("a blocking worker never suspends")
 
 
-def unawaited_error(handler: object) -> ConfigError:
+def check_finished(option: str, function: object, result: object) -> None:
+    """Raise ConfigError if a function has returned a coroutine or generator, whose code would never run."""
+    if type(result) is CoroutineType:
+        result.close()  # the coroutine has not started
+        raise unawaited_error(function, option)
+    if type(result) is AsyncGeneratorType or (
+        type(result) is GeneratorType and getgeneratorstate(result) == GEN_CREATED
+    ):
+        raise ConfigError(
+            f"{option} {function!r:.80} is a generator, so its code would never run; remove `yield`, or use "
+            "cluster.process to write what a handler yields",
+            option=option,
+            value=function,
+            allowed="a function that returns when its work is done",
+        )
+
+
+def unawaited_error(handler: object, option: str = "handler") -> ConfigError:
     """Return the error for a coroutine function that was given to the blocking API."""
     return ConfigError(
-        f"handler {handler!r:.80} is a coroutine function, which the blocking API cannot await; use a "
+        f"{option} {handler!r:.80} is a coroutine function, which the blocking API cannot await; use a "
         "consumer group from streamlog.aio",
-        option="handler",
+        option=option,
         value=handler,
         allowed="a function (record) that returns when the record is handled",
     )
+
+
+def _first_offsets(records: list[Record]) -> dict[tuple[str, int], int]:
+    return {(record.topic, record.partition): record.offset for record in reversed(records)}
 
 
 def _place_of(record: Record) -> str:

@@ -126,7 +126,8 @@ class Refusals:
         when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
         try:
             return producer.send(topic, letter.value, letter.key, headers=letter.headers, timestamp=when)
-        except RecordTooLargeError:
+        except RecordTooLargeError as too_large:
+            self.log.warn("incomplete dead letters", "a dead letter has no key or value: %s", too_large)
             return producer.send(topic, None, None, headers=(*about, VALUE_LEFT_OUT))
 
     def _about(self, record: Record, error: Exception, stage: str) -> Headers:

@@ -12,9 +12,11 @@ Invariants:
 
 from __future__ import annotations
 
+import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -39,6 +41,7 @@ from streamlog.errors import (
 )
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -50,6 +53,9 @@ BATCH_RECORDS_MAX: Final = 1_000
 RETRY_MS_MAX: Final = 500
 SCAN_RECORDS_MAX: Final = 1_000
 """Between two selected letters that are further apart than this, the consumer seeks instead of reading."""
+
+BATCH_OVERHEAD_BYTES: Final = 256
+"""An upper bound for the framing of a compressed batch with one record."""
 
 ALL_BEFORE: Final = -1
 """The offset in the key whose value is a copy of a partition's committed offset."""
@@ -85,14 +91,15 @@ def resend(
 
     A copy names the group that failed. `ConsumerGroup.run`, `Cluster.process`, sinks, streams applications and
     persistent queries of other groups skip it. Other consumers do not, so a warning is logged if other groups
-    read the topic. If the topic has a retention time, the copy is stored with the current time.
+    read the topic. If the topic has a retention time, the copy is stored with the current time. In a compacted
+    topic, a letter is skipped with a warning if its key has a later record, which the copy would replace.
 
     Args:
         cluster: The cluster that holds the topics.
         topic: The dead-letter topic.
         to: The destination for dead letters whose original topic is unknown or has been deleted.
-        skip: Skip dead letters that have no destination or whose value was not stored. By default the first
-            such record raises an error.
+        skip: Skip dead letters that have no destination or whose value was not stored or is too large
+            for the destination. By default the first such record raises an error.
         offsets: The letters to send, as `(partition, offset)` pairs in the dead-letter topic. A plain offset
             refers to partition 0. Defaults to all existing letters.
 
@@ -112,9 +119,10 @@ def resend(
     while True:
         try:
             with cluster.producer(
-                transactional_id=_group(topic), max_request_size=LETTER_BYTES_MAX
+                transactional_id=_group(topic), max_request_size=LETTER_BYTES_MAX, compression_type="gzip"
             ) as producer:
                 run.send_all(producer) if selected is None else run.send_selected(producer, selected)
+            run.log.flush()
             return Resent(dict(run.topics), run.skipped)
         except StreamlogError as error:
             if not any(
@@ -214,6 +222,7 @@ class _Run:
         self._has_marks_topic = False
         self.topics: Counter[str] = Counter()
         self.skipped = 0
+        self.log = LimitedLog("streamlog.connectors", f"resending {topic!r}", runtime_of(cluster).clock)
 
     def send_all(self, producer: Producer) -> None:
         """Send the letters after the committed offsets. Those before an unusable letter are committed."""
@@ -298,8 +307,8 @@ class _Run:
             )
         return self._destinations.get(topic or "")
 
-    def _original(self, letter: Record) -> Record:
-        """Reconstruct the original record from a dead letter. Raise `ConfigError` if it cannot be resent."""
+    def _original(self, letter: Record) -> Record | None:
+        """Return the record to send for a letter, or None if it is obsolete. Raise `ConfigError` if it is unusable."""
         about = {
             found[1]: (value or b"").decode("utf-8", "replace")
             for name, value in letter.headers
@@ -337,9 +346,14 @@ class _Run:
             headers=own_headers(letter),
         )
         if destination is not None and about.get("offset", "").isdecimal():  # else a source never wrote it
-            return destination.copy_for(_failed_group(about), original)
+            if destination.is_superseded(original, int(about["offset"])):
+                self.log.warn(
+                    "obsolete letters", "skipped %s, because its key has a later record in %r", where, origin
+                )
+                return None
+            return destination.fitting(destination.copy_for(_failed_group(about), original), where)
         destination = self._destination(original.topic)
-        return original if destination is None else destination.dated(original)
+        return original if destination is None else destination.fitting(destination.dated(original), where)
 
 
 class _Destination:
@@ -349,8 +363,45 @@ class _Destination:
         self._cluster, self._topic = cluster, topic
         self.partitions = len(cluster.topic(topic))
         self._expires = expires_by_time(cluster, topic)
-        self._is_compacted = "compact" in readable_config(cluster, topic).get("cleanup.policy", "")
+        config = readable_config(cluster, topic)
+        self._is_compacted = "compact" in config.get("cleanup.policy", "")
+        self._bytes_max = int(config.get("max.message.bytes", LETTER_BYTES_MAX))
         self._checked: set[str | None] = set()
+
+    @cached_property
+    def _latest(self) -> dict[tuple[int, bytes | None], int]:
+        """The offset of the latest record for each partition and key."""
+        with _reader(self._cluster, self._topic) as consumer:
+            return {(record.partition, record.key): record.offset for record in consumer}
+
+    def is_superseded(self, original: Record, offset: int) -> bool:
+        """Return whether a copy would undo a later update or deletion in a compacted topic.
+
+        Unless retention applies, a key without any record was deleted, and compaction has removed its tombstone.
+        """
+        if not self._is_compacted or original.partition < 0:
+            return False
+        if (latest := self._latest.get((original.partition, original.key))) is not None:
+            return latest > offset
+        return (
+            not self._expires and offset < self._cluster.topic(self._topic)[original.partition].high_watermark
+        )
+
+    def fitting(self, record: Record, where: str) -> Record:
+        """Return a record, or raise `ConfigError` if it is too large for the topic even when compressed."""
+        parts = [
+            record.key or b"",
+            record.value or b"",
+            *(name.encode() + (value or b"") for name, value in record.headers),
+        ]
+        room = self._bytes_max - BATCH_OVERHEAD_BYTES
+        if sum(map(len, parts)) > room and len(zlib.compress(b"".join(parts))) > room:
+            raise ConfigError(
+                f"dead letter {where} is too large for {self._topic!r}; increase the topic's max.message.bytes, or "
+                "pass skip=True (--skip) to skip it",
+                option="skip",
+            )
+        return record
 
     def copy_for(self, group_id: str | None, original: Record) -> Record:
         """Return the copy of a record that the topic has had before, for the group that failed on it.
@@ -360,12 +411,13 @@ class _Destination:
         if group_id not in self._checked:
             self._checked.add(group_id)
             self._warn_of_others(group_id)
-        return self.dated(original, None if self._is_compacted else group_id)
+        return self._marked(original, None if self._is_compacted else group_id)
 
-    def dated(self, original: Record, group_id: str | None = None) -> Record:
+    def dated(self, original: Record) -> Record:
         """Return the record to send, with a timestamp that gives it the topic's whole retention time."""
-        if group_id is None and not self._expires:
-            return original
+        return self._marked(original, None) if self._expires else original
+
+    def _marked(self, original: Record, group_id: str | None) -> Record:
         now_ms = runtime_of(self._cluster).clock.wall_ms()
         return msgspec.structs.replace(
             original,

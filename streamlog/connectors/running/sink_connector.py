@@ -6,7 +6,7 @@
 A sink is a function that returns once the records passed to it are durable. An offset is therefore never
 committed before its records are stored, and the last batch is redelivered after a crash. A sink that stores
 positions in the same transaction as its records receives no duplicates. Its positions are authoritative, and
-the group's offsets only follow them.
+the group's offsets only follow them, except after `reset_offsets`.
 
 A sink that writes one file per call sets its batch size with `batch_limits`. Records are buffered here,
 uncommitted, until a limit is reached. Other sinks get batches that take them about a second (see `pacing`).
@@ -26,8 +26,11 @@ import msgspec
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
+from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
+from streamlog.client.groups.worker import check_finished
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.errors import CommitFailedError, IllegalStateError
@@ -115,7 +118,7 @@ class SinkConnector(Connector):
         self._keeps_positions = hasattr(sink, "positions")
         self._records_max = options.max_poll_records or getattr(sink, "records_max", RECORDS_MAX)
         self._consumer: Consumer | None = None
-        self._group_id = f"connect-{name}"
+        self._group_id = SINK_PREFIX + name
         self._history = OffsetHistory(cluster, self._group_id)
         self._batch_limits: BatchLimits = getattr(sink, "batch_limits", BatchLimits(1, 1, 0))
         self._batch: list[Record] = []
@@ -185,7 +188,7 @@ class SinkConnector(Connector):
                 stack.callback(self._history.save)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
-                letters = stack.enter_context(self.cluster.producer())
+                letters = stack.enter_context(self.cluster.producer(max_request_size=LETTER_BYTES_MAX))
             self._consumer = stack.enter_context(
                 self._group().consumer(
                     enable_auto_commit=False,
@@ -209,7 +212,7 @@ class SinkConnector(Connector):
         self._has_new_members = False
 
     def _copy(self, consumer: Consumer, letters: Producer | None) -> None:
-        self._batch = []
+        self._batch, missed = [], self.missed
         pacing = Pacing(consumer.config, self._records_max, has_fixed_cost=True)
         if not any(hasattr(self._sink, name) for name in ("records_max", "batch_limits", "reads")):
             pacing.size = min(pacing.size, FIRST_RECORDS_MAX)
@@ -227,6 +230,11 @@ class SinkConnector(Connector):
                 continue
             if not records:
                 if not self._batch and engine_of(consumer).commits.has_moved:
+                    if self._keeps_positions and self.missed > missed:  # or the next start reports it again
+                        missed = self.missed
+                        self._sink.write(
+                            [], {self._place(tp): consumer.position(tp) for tp in consumer.assignment}
+                        )
                     with suppress(CommitFailedError):  # no record depends on it
                         consumer.commit()  # past transaction markers and deleted records
                 if is_at_end:
@@ -333,7 +341,8 @@ class SinkConnector(Connector):
                 if hasattr(self._sink, "write_from"):
                     self._sink.write_from(list(made), self._origins(originals))
                 else:
-                    self._sink(list(made))  # the function may modify its argument
+                    result = self._sink(list(made))  # the function may modify its argument
+                    check_finished("sink", self._sink, result)
             except Refused as error:
                 self._refuse(letters, _with_originals(error, made, originals), PUT)
         return True
@@ -433,11 +442,19 @@ class SinkConnector(Connector):
         """Seek to the positions stored in the target system."""
         assert self._consumer is not None
         self._discard_buffered(partitions)
-        stored = self._sink.positions()
+        stored = dict(self._sink.positions())
+        commits = committed_with_metadata(self._group(), partitions)
+        if reset := {tp: commit.offset for tp, commit in commits.items() if commit.metadata == RESET}:
+            positions = {self._place(tp): offset for tp, offset in reset.items()}
+            self._sink.write([], positions)
+            self._consumer.commit(reset)  # before any record is written, so that the reset applies only once
+            stored |= positions
         for tp in partitions:
             offset = stored.get(self._place(tp))
-            if offset is None and (committed := self._consumer.committed(tp)) is not None:
-                offset = min(committed, self._consumer.beginning_offsets([tp])[tp])  # a gap is reported
+            if offset is None and tp in commits:
+                offset = min(
+                    commits[tp].offset, self._consumer.beginning_offsets([tp])[tp]
+                )  # a gap is reported
             if offset is not None:
                 self._consumer.seek(tp, offset)
 

@@ -28,10 +28,15 @@ def partitions_read(
     return [TopicPartition(name, number) for name in names for number in range(count_of(name))]
 
 
-def partition_lag(position: int | None, log_start_offset: int, end_offset: int) -> PartitionLag:
-    """Return the lag from the committed offset, or from the start of the log if there is none."""
+def partition_lag(
+    position: int | None, log_start_offset: int, end_offset: int, has_read_topic: bool = False
+) -> PartitionLag:
+    """Return the lag from the committed offset, or from the start of the log if there is none.
+
+    If the group has committed in another partition of the topic, this one was empty then, or was added later.
+    """
     if position is None:
-        position = log_start_offset
+        position = 0 if has_read_topic else log_start_offset
     return PartitionLag(
         max(0, end_offset - max(position, log_start_offset)), max(0, log_start_offset - position)
     )

@@ -360,6 +360,9 @@ class Engine:
             elif self._reader.buffered:
                 self.pause(STALL_MS)
             self._is_consistent = True
+            if self._reader.has_skipped and not self._reader.buffered:
+                self._reader.has_skipped = False
+                self.commit_positions()
             return int(has_advanced)
         if sum([len(some.order) for some in taken.values()]) < LARGE_RECORDS:
             return self._process(taken, wall_ms)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from operator import is_not
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -78,6 +79,8 @@ class InputReader:
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
             self._fields = ("key", HAS_VALUE, "timestamp", "headers")
+        self.has_skipped = False
+        """Whether the positions may have passed records that no batch will commit."""
         self.buffers: dict[TopicPartition, PartitionBuffer] = {}
         self.generation = 0
         self._ahead = ReadAhead()
@@ -205,6 +208,7 @@ class InputReader:
             if self._program.faults is not None:
                 self._program.faults.miss(missed)
         own = [columns_for(self._program.name, columns) for columns in found]
+        self.has_skipped |= bool(missed) or any(map(is_not, own, found))
         if HAS_VALUE in self._fields:  # no step uses the headers
             own = [replace(columns, headers=None) for columns in own]
         found = self._program.self_contained([columns for columns in own if columns])

@@ -143,13 +143,13 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
         states: dict[str, tuple[PartitionState, ...]],
         now_ms: int,
     ) -> list[PartitionLag]:
-        lags = []
+        lags, read = [], {tp.topic for tp, offset in offsets.items() if offset is not None}
         for tp in partitions_read((), offsets, lambda name: len(states.get(name, ()))):
             (topic, number), committed = tp, offsets.get(tp)
             state = states[topic][number]
             end, lag, missed, age_ms = state.high_watermark, None, 0, None
             if end is not None:
-                lag, missed = partition_lag(committed, state.log_start_offset or 0, end)
+                lag, missed = partition_lag(committed, state.log_start_offset or 0, end, topic in read)
                 age_ms = self._age_ms(topic, number, end - lag, end, now_ms) if lag else 0
             lags.append(PartitionLag(topic, number, committed, end, lag, age_ms, missed))
         return lags
