@@ -19,12 +19,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import datetime
 from importlib import import_module
-from itertools import compress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.cluster.arrow_csv import CsvColumns
+from streamlog.client.cluster.latest import LatestRecords, at_offsets
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
@@ -43,8 +43,8 @@ _ADVICE: Final = {
 }
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
 
-Newest = dict["bytes | None", tuple[int, int, int, bool]]
-"""For each key: the partition, offset and timestamp of its latest record, and whether it has a value."""
+Newest = dict[int, set[int]]
+"""For each partition, the offsets of the records that are the latest for their key and have a value."""
 
 
 class TopicView:
@@ -78,7 +78,7 @@ class TopicView:
                 )
         self._value, self._key = value, key
         self._make_consumer = make_consumer
-        self._latest = latest
+        self._latest, self._partitions = latest, count
         self._csv = CsvColumns(self._arrow)
         self._registered: Any = None
         if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
@@ -100,7 +100,7 @@ class TopicView:
         """Return all selected records as one table."""
         parts = list(self._parts())
         if self._latest:
-            newest = _newest(parts)
+            newest = self._newest(parts)
             parts = [kept for part in parts if (kept := _only(part, newest))]
         blocks = [self._observed(part) for part in parts]
         self._csv.warn_of_conflicts()
@@ -111,13 +111,22 @@ class TopicView:
 
         The topic is read more than once, because a reader must declare its schema before the first row.
         """
-        newest = _newest(self._parts()) if self._latest else None
+        newest = self._newest(self._parts()) if self._latest else None
         if self._value == "json":
             for part in self._parts():
                 self._observed(part if newest is None else _only(part, newest))
             self._csv.warn_of_conflicts()
         schema = self._flat(self._joined([]), []).schema
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
+
+    def _newest(self, parts: Iterable[Columns]) -> Newest:
+        latest = LatestRecords(self._partitions)
+        for part in parts:
+            latest.add(part, [value is not None for value in part.values or ()])
+        return {
+            partition: {offset for offset, _, _, has_value in entries if has_value}
+            for partition, entries in latest.by_partition()
+        }
 
     def _batches(self, newest: Newest | None) -> Iterator[Any]:
         for part in self._parts():
@@ -324,35 +333,6 @@ def _ranges(
     return {tp: (begin, stop) for tp, (begin, stop) in ranges.items() if begin < stop}
 
 
-def _newest(parts: Iterable[Columns]) -> Newest:
-    """Find the latest record of each key: by offset within a partition, by timestamp across partitions."""
-    newest: Newest = {}
-    for part in parts:
-        assert part.keys is not None and part.values is not None and part.timestamps is not None
-        partition = part.partition
-        for key, value, time, offset in zip(
-            part.keys, part.values, part.timestamps, part.offsets, strict=True
-        ):
-            known = newest.get(key)
-            if known is None or known[0] == partition or known[2] <= time:
-                newest[key] = (partition, offset, time, value is not None)
-    newest.pop(None, None)
-    return newest
-
-
 def _only(part: Columns, newest: Newest) -> Columns:
     """Keep only the records that are the latest for their key and are not tombstones."""
-    assert part.keys is not None and part.values is not None and part.timestamps is not None
-    wanted = [
-        (found := newest.get(key)) is not None and found[3] and found[:2] == (part.partition, offset)
-        for key, offset in zip(part.keys, part.offsets, strict=True)
-    ]
-    return Columns(
-        part.topic,
-        part.partition,
-        list(compress(part.offsets, wanted)),
-        list(compress(part.timestamps, wanted)),
-        list(compress(part.keys, wanted)),
-        list(compress(part.values, wanted)),
-        list(compress(part.headers or (), wanted)),
-    )
+    return at_offsets(part, newest.get(part.partition, set()))

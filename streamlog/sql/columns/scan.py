@@ -7,7 +7,8 @@
                     records outside the range
 
 A table's row is the latest record of its key, and a later record may replace it. A table is therefore read from
-the first possible offset through the end of the partition.
+the first possible offset through the end of the partition. That record can also be in another partition, so a table
+with several is restricted only by time.
 """
 
 from __future__ import annotations
@@ -64,9 +65,10 @@ class Scan:
         return self._topic.shown
 
     def restrict(self, ranges: Mapping[str, Ranges]) -> None:
+        needs_all = self._topic.is_table and self._topic.partitions > 1
         for name, some in ranges.items():
             position = self._topic.position_of(name)
-            if position is not None:
+            if position == "timestamp" or (position is not None and not needs_all):
                 self._ranges[position] = intersection(self._ranges[position], some)
 
     def prefilter(self, names: Sequence[str], select: Select) -> None:

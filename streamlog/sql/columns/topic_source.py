@@ -27,6 +27,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
@@ -39,7 +40,6 @@ from streamlog.sql.formats.record_batches import (
     header_column,
     latest_records,
     metadata_column,
-    selected_records,
     with_origins,
 )
 from streamlog.sql.formats.sample_warnings import SampleWarnings
@@ -352,14 +352,20 @@ class TopicSource:
             follows: Continue with new records as they arrive. For a table, yield every change.
             read: A function that reads the records, if not all of them are needed.
         """
-        is_latest = self.is_table and not follows
         fields = self._fields(names) - {"offset", "partition"}
-        if is_latest:
-            fields |= {"key", "value"}
-        parts = self._timed_parts(fields, read or partial(self._parts, follows=follows))
-        for part in latest_records(self.name, parts, self._layout.keys) if is_latest else parts:
+        select = self._rows if self.is_table and not follows else self._timed_parts
+        for part in select(fields, read or partial(self._parts, follows=follows)):
             yield len(part), self.block(part, names)
         provenance.announce(None)
+
+    def _rows(self, fields: set[str], read: Read) -> Iterator[Columns]:
+        """Read the latest record of each key. That depends on its own timestamp, not on its event time."""
+        fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 else set())
+        parts = self._timed_parts(fields, read, keeps_timestamps=True)
+        for part in latest_records(self.name, self.partitions, parts, self._layout.keys):
+            if self.event_time is not None:
+                part = replace(part, timestamps=self._times(self.event_time, part)[1])
+            yield part
 
     def records(self) -> Iterator[Columns]:
         """Return all raw records, including tombstones."""
@@ -376,15 +382,15 @@ class TopicSource:
 
     # -- event time --------------------------------------------------------------------------------------
 
-    def _timed_parts(self, fields: set[str], read: Read) -> Iterator[Columns]:
-        """Read records. With event time, replace their timestamps and omit those that have none."""
+    def _timed_parts(self, fields: set[str], read: Read, keeps_timestamps: bool = False) -> Iterator[Columns]:
+        """Read records. With event time, omit those that have none, and by default replace the timestamps."""
         if self.event_time is None:
             yield from read(fields)
             return
         name = self._time_column(self.event_time)
         for part in read(fields | self._fields([name]) | {"value", "timestamp"}):
             given, times = self._times(self.event_time, part)
-            part = replace(part, timestamps=times)
+            part = part if keeps_timestamps else replace(part, timestamps=times)
             if None in times:
                 invalid = [index for index, time in enumerate(times) if time is None]
                 self._report(part, f"the timestamp column {name} (the records are skipped)", invalid, given)

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import compress
-from typing import TYPE_CHECKING, Any
+from collections.abc import Iterable, Iterator
+from itertools import repeat
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streamlog.client.cluster.latest import LatestRecords
 from streamlog.columns import Columns
 from streamlog.sql.formats.column_decoders import losses, plain, strings
 from streamlog.sql.formats.value_formats import Report, column_name
@@ -19,22 +20,16 @@ if TYPE_CHECKING:
     from streamlog.streams.steps.processor import Batch
 
 
-def latest_records(topic: str, parts: Iterable[Columns], layout: KeyLayout | None) -> Iterator[Columns]:
-    """Yield the latest record for each key, omitting deleted keys."""
-    latest: dict[int, dict[bytes | None, tuple[Any, ...]]] = {}
+def latest_records(
+    topic: str, partitions: int, parts: Iterable[Columns], layout: KeyLayout | None
+) -> Iterator[Columns]:
+    """Yield the latest record for each key, omitting deleted keys. See `LatestRecords`."""
+    latest = LatestRecords(partitions)
     for part in parts:
-        keys, absent = part.keys or [], [None] * len(part)
-        fields = (
-            part.offsets,
-            part.timestamps or absent,
-            keys,
-            part.values or (),
-            part.headers or absent,
-        )
-        identities = keys if layout is None else layout.identities(keys)
-        latest.setdefault(part.partition, {}).update(zip(identities, zip(*fields, strict=True), strict=True))
-    for partition, records in latest.items():
-        rows = [record for key, record in records.items() if key is not None and record[3] is not None]
+        identities = None if layout is None else layout.identities(part.keys or [])
+        latest.add(part, part.values or (), part.headers or repeat(None), identities=identities)
+    for partition, entries in latest.by_partition():
+        rows = [entry for entry in entries if entry[3] is not None]
         if rows:
             offsets, times, keys, values, headers = map(list, zip(*rows, strict=True))
             yield Columns(
@@ -52,13 +47,6 @@ def with_origins(part: Columns, batch: Batch) -> Columns:
     """Add the partition, offsets and headers of a batch's input records."""
     found = batch.read_from.positions()
     return replace(part, partition=found.partition, offsets=found.offsets, headers=found.headers)
-
-
-def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
-    """Return the records for which `mask` is true."""
-    fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
-    selected: list[Any] = [None if field is None else list(compress(field, mask)) for field in fields]
-    return Columns(part.topic, part.partition, *selected)
 
 
 def metadata_column(part: Columns, field: str) -> Column:

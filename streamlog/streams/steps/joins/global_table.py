@@ -6,10 +6,13 @@ the start of the batch.
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.columns import FIELDS
+from streamlog.client.cluster.latest import LatestRecords, at_offsets
+from streamlog.client.groups.resent_copies import columns_for
+from streamlog.columns import FIELDS, Columns
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
@@ -51,27 +54,42 @@ class GlobalTables:
         self._reader: Consumer | None = None
         if tables:
             self._reader = cluster.consumer(isolation_level="read_committed", enable_auto_commit=False)
-            places = [
-                TopicPartition(topic, number)
+            places = {
+                topic: [partition.topic_partition for partition in cluster.topic(topic)]
                 for topic in self.stores
-                for number in range(len(cluster.topic(topic)))
-            ]
-            self._reader.assign(places)
-            self._reader.seek_to_beginning(places)
-            ends = self._reader.end_offsets(places)
-            while any(self._reader.position(place) < ends[place] for place in places):
-                self.follow(1.0)
+            }
+            self._reader.assign([place for some in places.values() for place in some])
+            self._load(self._reader, {topic: len(some) for topic, some in places.items()})
 
-    def follow(self, timeout: float = 0.0) -> None:
+    def _load(self, reader: Consumer, partitions: dict[str, int]) -> None:
+        """Read the tables. If keys are in several partitions, read them again to apply their latest records last."""
+        latest = {topic: LatestRecords(count) for topic, count in partitions.items() if count > 1}
+        for columns in _existing(reader, reader.end_offsets(reader.assignment)):
+            self._apply(columns)
+            if columns.topic in latest:
+                latest[columns.topic].add(columns_for(self._faults.application, columns))
+        moved = {
+            TopicPartition(topic, number): offsets
+            for topic, records in latest.items()
+            for number, offsets in records.moved_offsets().items()
+        }
+        positions = {place: reader.position(place) for place in reader.assignment}
+        if moved:
+            for columns in _existing(reader, {place: positions[place] for place in moved}):
+                offsets = moved.get(TopicPartition(columns.topic, columns.partition), set())
+                take_rows(self._faults.application, self.stores[columns.topic], at_offsets(columns, offsets))
+            for place, offset in positions.items():
+                reader.seek(place, offset)
+
+    def follow(self) -> None:
         """Apply the records that were written since the last call."""
-        while self._reader is not None and (found := self._reader.poll_columns(timeout, fields=FIELDS)):
+        while self._reader is not None and (found := self._reader.poll_columns(0.0, fields=FIELDS)):
             for columns in found:
-                place = TopicPartition(columns.topic, columns.partition)
-                judge = partial(self._judge, place)
-                self._faults.drop(
-                    take_rows(self._faults.application, self.stores[columns.topic], columns, judge)
-                )
-            timeout = 0.0
+                self._apply(columns)
+
+    def _apply(self, columns: Columns) -> None:
+        judge = partial(self._judge, TopicPartition(columns.topic, columns.partition))
+        self._faults.drop(take_rows(self._faults.application, self.stores[columns.topic], columns, judge))
 
     def _judge(self, place: TopicPartition, offset: int, error: Exception) -> None:
         """Handle an undecodable row. It is read again at every start, so it is not a dead letter."""
@@ -80,6 +98,13 @@ class GlobalTables:
     def close(self) -> None:
         if self._reader is not None:
             self._reader.close()
+
+
+def _existing(reader: Consumer, ends: Mapping[TopicPartition, int]) -> Iterator[Columns]:
+    """Read some partitions from the beginning, at least up to the given offsets."""
+    reader.seek_to_beginning(list(ends))
+    while any(reader.position(place) < end for place, end in ends.items()):
+        yield from reader.poll_columns(1.0, fields=FIELDS)
 
 
 def join_global(

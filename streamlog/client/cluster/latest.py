@@ -1,0 +1,89 @@
+"""The rule that selects the latest record of a key, for all readers of a whole topic.
+
+Within a partition, the latest record has the highest offset. After `add_partitions`, a key can have records in
+several partitions, whose offsets cannot be compared. Of the last record in each, the latest is then the one with
+the highest timestamp. On a tie, it is the one in the partition that producers would choose now.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import compress, repeat
+from typing import Any
+
+from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
+from streamlog.columns import Columns
+
+Entry = tuple[Any, ...]
+"""A record's offset, timestamp and key, followed by the fields that the caller keeps."""
+
+
+class LatestRecords:
+    """Collects the latest record of each key, including tombstones. Records without a key are ignored."""
+
+    def __init__(self, partitions: int) -> None:
+        self._partitions = partitions
+        self._last: dict[int, dict[bytes | None, Entry]] = {}
+
+    def add(
+        self, part: Columns, *fields: Iterable[Any], identities: Sequence[bytes | None] | None = None
+    ) -> None:
+        """Add the next records of a partition. They need timestamps unless the topic has one partition.
+
+        Args:
+            part: The records.
+            *fields: The columns to keep in the entries.
+            identities: A replacement for the keys, if keys with different bytes can be equal.
+        """
+        keys = part.keys or []
+        entries = zip(part.offsets, part.timestamps or repeat(None), keys, *fields, strict=False)
+        last = self._last.setdefault(part.partition, {})
+        last.update(zip(keys if identities is None else identities, entries, strict=True))
+        last.pop(None, None)
+
+    def by_partition(self) -> Iterator[tuple[int, Iterable[Entry]]]:
+        """Yield each partition with the entries of the keys whose latest record it has."""
+        moved = self._moved()
+        for partition, last in self._last.items():
+            is_latest = (moved.get(key, partition) == partition for key in last)
+            yield partition, compress(last.values(), is_latest) if moved else last.values()
+
+    def moved_offsets(self) -> dict[int, set[int]]:
+        """Return the offsets of the latest records of the keys that are in several partitions."""
+        offsets: dict[int, set[int]] = {}
+        for key, partition in self._moved().items():
+            offsets.setdefault(partition, set()).add(self._last[partition][key][0])
+        return offsets
+
+    def _moved(self) -> dict[bytes | None, int]:
+        """Return the partition of the latest record, for each key that is in several partitions."""
+        seen: set[bytes | None] = set()
+        shared: set[bytes | None] = set()
+        for last in self._last.values() if len(self._last) > 1 else ():
+            shared |= seen.intersection(last)
+            seen.update(last)
+        return {
+            key: max(self._rank(number, last[key]) for number, last in self._last.items() if key in last)[-1]
+            for key in shared
+        }
+
+    def _rank(self, partition: int, entry: Entry) -> tuple[int, bool, bool, int]:
+        _, timestamp, key, *_ = entry
+        return (
+            timestamp,
+            Crc32Partitioner.hash(key) % self._partitions == partition,
+            Murmur2Partitioner.hash(key) % self._partitions == partition,
+            partition,
+        )
+
+
+def at_offsets(part: Columns, offsets: set[int]) -> Columns:
+    """Return the records that have one of the given offsets."""
+    return selected_records(part, [offset in offsets for offset in part.offsets])
+
+
+def selected_records(part: Columns, mask: Sequence[bool]) -> Columns:
+    """Return the records for which `mask` is true."""
+    fields = (part.offsets, part.timestamps, part.keys, part.values, part.headers)
+    selected: list[Any] = [None if field is None else list(compress(field, mask)) for field in fields]
+    return Columns(part.topic, part.partition, *selected)
