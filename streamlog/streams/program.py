@@ -18,6 +18,7 @@ from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, format_of, uses_registry
+from streamlog.streams.rows.links import NO_LINKS, Links
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
     AggregateState,
@@ -81,6 +82,8 @@ class Program:
         """An error policy that replaces `on_error` and `dead_letters`."""
         self.on_assigned: Callable[[], None] | None = None
         """Called after each rebalance, before any record is processed. An exception ends the run."""
+        self.links: Callable[[], Links] = lambda: NO_LINKS
+        """Returns the applications that this one is chained to. It is called before each batch."""
         self.commit_interval_ms, self.commit_records = commit_interval_ms, commit_records
         self.on_disk, self.state_dir = on_disk, state_dir
         self.session_timeout_ms = session_timeout_ms

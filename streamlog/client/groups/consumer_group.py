@@ -217,7 +217,9 @@ class ConsumerGroup:
         return self._offsets.committed()
 
     @retried
-    def _committed(self, partitions: Sequence[TopicPartition]) -> Mapping[TopicPartition, OffsetAndMetadata]:
+    def _committed(
+        self, partitions: Sequence[TopicPartition] | None
+    ) -> Mapping[TopicPartition, OffsetAndMetadata]:
         return self._backend.coordinator.committed(self.group_id, partitions)
 
     @retried
@@ -425,7 +427,7 @@ def clock_of(group: ConsumerGroup) -> Clock:
 
 
 def committed_with_metadata(
-    group: ConsumerGroup, partitions: Sequence[TopicPartition]
+    group: ConsumerGroup, partitions: Sequence[TopicPartition] | None
 ) -> Mapping[TopicPartition, OffsetAndMetadata]:
-    """Return a group's committed offsets with their metadata, from one lookup."""
+    """Return a group's committed offsets with their metadata, from one lookup. None selects all partitions."""
     return group._committed(partitions)

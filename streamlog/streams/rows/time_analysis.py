@@ -16,6 +16,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from streamlog.streams.rows.event_time import TimeRule
+from streamlog.streams.rows.links import NO_LINKS, Links
 from streamlog.streams.rows.topology import CLOCK, EACH, EVERY, PROCESS, Node, SourceNode, Subtopology
 
 
@@ -24,7 +25,7 @@ class Lineage(NamedTuple):
 
     Attributes:
         topics: The task's input topics that the records come from.
-        moves: Those of `topics` that are repartition topics.
+        moves: Those of `topics` in which several writers interleave, such as repartition topics.
         delay_ms: How long earlier steps can hold a record back, in stream time.
         is_mixed: Whether the records can be less ordered than a single input partition.
         is_retimed: Whether an earlier step can assign other timestamps.
@@ -62,12 +63,14 @@ class Timing:
         ordered: The repartition topics whose records are sorted by time when they are read.
         awaited: Those of `ordered` whose readers wait for all writers. A task cannot wait for records that
             depend on its own progress, so topics on a cycle are not included.
-        watermarked: The repartition topics whose readers need a watermark.
+        watermarked: The repartition topics, and inputs that other applications write, that need a watermark.
+        followed: The inputs whose writers in other applications can hold stream time back.
+        outputs: The lineage of each output clock that other applications follow.
         holding: The steps whose stream time decides when results that are held back appear.
     """
 
-    def __init__(self, nodes: Sequence[Node], plans: Sequence[Subtopology]) -> None:
-        self.plans = plans
+    def __init__(self, nodes: Sequence[Node], plans: Sequence[Subtopology], links: Links = NO_LINKS) -> None:
+        self.plans, self.links = plans, links
         self.readers = {topic: plan for plan in plans for topic in plan.sources}
         self.moves = {topic: move for plan in plans for move, topic in plan.sends.items()}
         self.rules: dict[str, TimeRule] = {}
@@ -80,26 +83,21 @@ class Timing:
         self.awaited = {topic for topic in self.ordered if not self._is_on_cycle(topic)}
         self.watermarked: set[str] = set()
         self.holding: set[Node] = set()
-        topics: dict[Node, str] = {move: topic for topic, move in self.moves.items()}
-        for node in reversed(nodes):
-            if node.delay_ms or node in self.holding:
-                self.holding.update((node, *node.time_parents))
-            if node.has_stream_time:
-                self._require_watermark(self.lineages[node])
-            elif topics.get(node) in self.watermarked:
-                self._require_watermark(self.senders[topics[node]][0])
-        self.watched = self.awaited | self.watermarked
+        self.followed: set[str] = set()
+        self.outputs: dict[str, Lineage] = {}
+        self._place_watermarks(nodes)
+        self.watched = self.awaited | self.watermarked.intersection(self.moves)
         """The repartition topics whose readers follow the progress of the writers."""
         self.merged = {plan for plan in plans if self._is_merged(plan)}
         """The plans whose input partitions are merged by time."""
-        self.tracked = {plan for plan in plans if plan in self.merged or self._has_time(plan)}
+        self.tracked = {plan for plan in plans if self.outputs or plan in self.merged or self._has_time(plan)}
         """The plans that commit their progress in event time together with their offsets."""
         followed = set(self.watched)
         for topic, (lineage, plan) in reversed(self.senders.items()):
             if topic in followed:  # its progress depends on that of all earlier writers
                 self.tracked.add(plan)
                 followed |= lineage.moves
-        self.needs_polling = bool(self.watched) or any(map(self._waits_for_idle, nodes))
+        self.needs_polling = bool(self.watched or self.outputs) or any(map(self._waits_for_idle, nodes))
         """Whether the passing of time, or another process, can release results without any new record."""
         extracted = set(self.rules)
         for topic, (lineage, _) in self.senders.items():
@@ -152,9 +150,12 @@ class Timing:
             if topic is None:
                 lineage = _combined([outputs[parent] for parent in node.time_parents])
             elif isinstance(node, SourceNode):
+                feed = self.links.feeds.get(topic)
+                is_interleaved = feed is not None and not feed.is_ordered
                 lineage = Lineage(
                     frozenset({topic}),
-                    is_mixed=node.drives_time,
+                    frozenset({topic} if is_interleaved else ()),
+                    is_mixed=node.drives_time or is_interleaved,
                     is_foreign=node.time_rule != self.rules.get(topic),
                     drivers=frozenset({topic} if node.drives_time else ()),
                     is_driven=node.drives_time,
@@ -172,9 +173,32 @@ class Timing:
                 is_foreign=lineage.is_foreign or node.kind in (EVERY, CLOCK),
             )
 
+    def _place_watermarks(self, nodes: Sequence[Node]) -> None:
+        """Determine `watermarked`, `followed`, `holding` and `outputs`, from the last step to the first."""
+        topics: dict[Node, str] = {move: topic for topic, move in self.moves.items()}
+        for node in reversed(nodes):
+            lineage = self.lineages[node]
+            if node.kind == "to" and self.links.clocks:
+                for name, clock in self.links.clocks.items():
+                    self.outputs[name] = lineage._replace(is_retimed=lineage.is_retimed or bool(clock.rule))
+                self._require_watermark(lineage)
+                if any(other.delay_ms for other in nodes):  # readers wait for the results that it releases
+                    self.holding.add(node)
+            if node.delay_ms or node in self.holding:
+                self.holding.update((node, *node.time_parents))
+            if node.has_stream_time and lineage.has_watermark:
+                self._require_watermark(lineage)
+            elif topics.get(node) in self.watermarked:
+                self._require_watermark(self.senders[topics[node]][0])
+
     def _require_watermark(self, lineage: Lineage) -> None:
-        if lineage.has_watermark:
+        if not lineage.is_foreign:
             self.watermarked |= lineage.moves
+            self.followed |= lineage.topics.intersection(self.links.feeds)
+
+    def is_holding(self, topic: str) -> bool:
+        """Return whether a topic's watermark decides when results that are held back appear."""
+        return not self.holding.isdisjoint(self.readers[topic].sources[topic])
 
     def _is_on_cycle(self, topic: str) -> bool:
         seen: set[Subtopology] = set()

@@ -143,7 +143,7 @@ class Engine:
     def _use(self, plans: list[Subtopology]) -> None:
         """Create the topics that plans need, and record them in the manifest."""
         program, cluster, self.plans = self.program, self.cluster, plans
-        self._timing = timing = Timing(program.topology.nodes, plans)
+        self._timing = timing = Timing(program.topology.nodes, plans, program.links())
         for warning in timing.warnings():
             Logger("streamlog.streams").log(WARNING, "application %r %s", program.name, warning)
         self._record_bytes_max = make_topics(program, cluster, plans)
@@ -173,7 +173,7 @@ class Engine:
             self._until,
         )
         self._consumer = self._reader.consumer
-        self._scheduler = Scheduler(self._timing, self._reader, self._partitions_of, program)
+        self._scheduler = Scheduler(self._timing, self._reader, self._partitions_of, program, cluster)
         options: dict[str, Any] = {"linger_ms": LINGER_MS, "max_request_size": self._record_bytes_max}
         if not backend_of(cluster).own_name:
             options["buffer_memory"] = max(BUFFER_BYTES, self._record_bytes_max)
@@ -224,6 +224,7 @@ class Engine:
     def _leave(self) -> None:
         self._is_restored = False
         self._reader.close()
+        self._scheduler.close()
         self._producer.close()
         self._globals.close()
 
@@ -262,6 +263,11 @@ class Engine:
     def can_hold_results(self) -> bool:
         """Whether results can be waiting for an idle partition."""
         return self._timing.needs_polling and bool(self._timing.holding)
+
+    @property
+    def has_new_links(self) -> bool:
+        """Whether the applications that this one is chained to have changed, which makes it reopen."""
+        return self.program.links() != self._timing.links
 
     # -- the end of the input ------------------------------------------------------------------------------------
 
@@ -348,6 +354,9 @@ class Engine:
         self._reader.gather(timeout, min(wanted, self.program.commit_records))
         wall_ms = self.wall_ms()
         taken = self._scheduler.take(self.tasks, limit, wall_ms, self._idle)
+        if self.has_new_links:  # checked last, because `taken` may be from a new writer
+            self._timing, taken = Timing(self.program.topology.nodes, self.plans, self.program.links()), None
+            self.reopen()
         if taken is None:
             self._is_consistent = True
             return 1

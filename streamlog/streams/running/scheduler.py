@@ -2,7 +2,8 @@
 
 Before each batch, the scheduler takes a snapshot of all partitions that event time depends on. It first reads
 the progress that other processes have committed, and then the end offsets. Everything that those processes had
-written to a repartition topic is therefore below its end offset.
+written to a repartition topic is therefore below its end offset. The same holds for the topics that other
+applications write.
 """
 
 from __future__ import annotations
@@ -12,14 +13,16 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from streamlog.record import TopicPartition
+from streamlog.streams.running.writers import Writers, high_watermarks
 from streamlog.streams.tasks.input_delay import InputDelay
 from streamlog.streams.tasks.intake import Frontier, PartitionBuffer, TakenRecords, take_all, take_in_order
-from streamlog.streams.tasks.progress import Progress, SavedTime
+from streamlog.streams.tasks.progress import Progress, Route, SavedTime
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 from streamlog.streams.tasks.stream_time import UNLIMITED
-from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark
+from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark, WatermarkInput
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
     from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.rows.topology import Subtopology
@@ -36,7 +39,7 @@ class Scheduler:
     """The event-time logic of one process.
 
     Attributes:
-        is_shared: Whether other processes own partitions that this one's progress matters to.
+        is_shared: Whether this process's progress matters to other processes or applications.
     """
 
     def __init__(
@@ -45,20 +48,43 @@ class Scheduler:
         reader: InputReader,
         partitions_of: Callable[[Iterable[str]], list[TopicPartition]],
         program: Program,
+        cluster: Cluster,
     ) -> None:
-        self._timing, self._reader = timing, reader
+        self._timing, self._reader, self._cluster = timing, reader, cluster
+        self._writers = Writers(cluster, program.name, timing.links)
+        self._senders = {topic: lineage for topic, (lineage, _) in timing.senders.items()}
+        self._routes = self._published_routes()
         self._batch_records = program.commit_records
         self._delay = InputDelay(program.input_delay_ms) if program.input_delay_ms else None
         self._partitions_of = partitions_of
         self._tracked: set[TopicPartition] = set()
         self._generation = -1
         """The reader's generation when `_tracked` was determined. Adding partitions causes a rebalance."""
-        self._watermarks: dict[str, Watermark] = {}
+        self._watermarks: dict[str | TopicPartition, Watermark] = {}
+        """The watermark of each repartition topic, and of each partition that other applications write."""
         self._marks: dict[TopicPartition, tuple[int, int]] = {}
         """An end offset that has not been reached yet, and the watermark that applies from there."""
         self._ends: dict[TopicPartition, int] = {}
+        self._written: dict[TopicPartition, int] = {}
+        """The high watermarks of the inputs that other applications write. Not all below is readable yet."""
         self._states: dict[TopicPartition, PartitionState] = {}
         self.is_shared = False
+
+    def close(self) -> None:
+        self._writers.close()
+
+    def _published_routes(self) -> dict[str, dict[str, Route]]:
+        """Return `Progress.routes` for each topic that is read, if other applications follow this one."""
+        timing = self._timing
+        lineages = {topic: lineage for topic, lineage in self._senders.items() if topic in timing.watermarked}
+        return {
+            topic: {
+                name: Route(lineage.delay_ms, lineage.is_retimed or lineage.is_foreign)
+                for name, lineage in (lineages | timing.outputs).items()
+                if topic in lineage.topics
+            }
+            for topic in (timing.readers if timing.outputs else ())
+        }
 
     def take(
         self, tasks: Tasks, limit: int, wall_ms: int, timeouts: IdleTimeouts
@@ -76,10 +102,13 @@ class Scheduler:
             return take_all(buffers, limit)
         if not self._snapshot(tasks):
             return None
-        upstream, unread = Upstream(timing, self._states), self._reader.unread(self._ends)
+        others = {topic: self._writers.channels(timing.links.feeds[topic]) for topic in timing.followed}
+        upstream = Upstream(self._senders, timing.watermarked, self._states, others)
+        unread = self._reader.unread(self._ends)
         bounds = self._admit(upstream, unread)
         watermarks = {
-            topic: self._advance(topic, upstream, wall_ms, timeouts) for topic in timing.watermarked
+            topic: self._advance(topic, upstream.channels(topic), wall_ms, timeouts)
+            for topic in timing.watermarked - timing.followed
         }
         taken: dict[TopicPartition, TakenRecords] = {}
         for plan in timing.plans:
@@ -97,9 +126,14 @@ class Scheduler:
                 for tp in self.partitions_of(task):
                     if tp.topic in watermarks:
                         self._pass_mark(tp, watermarks[tp.topic])
+                    elif tp.topic in timing.watermarked:
+                        sources = upstream.sources(tp.topic, self._state(tp, {}))
+                        self._pass_mark(tp, self._advance(tp, sources, wall_ms, timeouts))
                     task.time.input_ms[tp.topic] = buffers[tp].time_ms
                     inputs[tp.topic] = upstream.input(tp.topic, self._state(tp, {}))
                 task.time.prepare(inputs, wall_ms, timeouts)
+        if timing.followed:
+            self._writers.log_stalls(timing.followed, max(one.time_ms for one in buffers.values()), wall_ms)
         return taken
 
     def partitions_of(self, task: Task) -> list[TopicPartition]:
@@ -124,11 +158,18 @@ class Scheduler:
         done, passed = buffer.done, 0
         if done:
             passed = max(0, self._reader.consumer.position(tp) - self._reader.offset(tp) - len(buffer))
-        return Progress(buffer.time_ms, bound_ms, buffer.active_ms, buffer.watermark_ms, done, clocks, passed)
+        routes = self._routes.get(tp.topic)
+        return Progress(
+            buffer.time_ms, bound_ms, buffer.active_ms, buffer.watermark_ms, done, clocks, passed, routes
+        )
+
+    def _end(self, tp: TopicPartition) -> int:
+        """Return the offset below which a partition has everything that its writers' progress covers."""
+        return max(self._ends[tp], self._written.get(tp, 0))
 
     def _state(self, tp: TopicPartition, clocks: dict[str, SavedTime]) -> PartitionState:
         reader = self._reader
-        lag = len(reader.buffers[tp]) + max(0, self._ends[tp] - reader.consumer.position(tp))
+        lag = len(reader.buffers[tp]) + max(0, self._end(tp) - reader.consumer.position(tp))
         return PartitionState(self._progress(tp, clocks), lag)
 
     def _snapshot(self, tasks: Tasks) -> bool:
@@ -140,14 +181,18 @@ class Scheduler:
             self._tracked = {*self._partitions_of(topics), *(tp for tp in buffers if tp.topic in topics)}
             self._generation = generation
         remote = reader.committed(self._tracked - buffers.keys() if timing.watched else ())
-        self.is_shared = bool(remote)
+        self.is_shared = bool(remote or timing.outputs)
+        if timing.followed:
+            self._writers.refresh()
+            for topic in timing.followed:
+                self._written |= high_watermarks(self._cluster, topic)
         self._ends = ends = reader.end_offsets([*remote, *(self._tracked & buffers.keys())])
         if timing.merged:
             reader.feed(ends)
         if reader.generation != generation or reader.is_rebalancing:
             return False
         self._states = {
-            tp: PartitionState(progress, max(0, ends[tp] - offset - progress.passed))
+            tp: PartitionState(progress, max(0, self._end(tp) - offset - progress.passed))
             for tp, (offset, progress) in remote.items()
         }
         if timing.watched:
@@ -176,19 +221,20 @@ class Scheduler:
                     self._states[tp] = self._state(tp, self._states[tp].progress.clocks)
         return bounds
 
-    def _advance(self, topic: str, upstream: Upstream, wall_ms: int, timeouts: IdleTimeouts) -> int:
-        """Return the watermark that applies from a repartition topic's end offsets on."""
-        channels = upstream.channels(topic)
-        if topic not in self._watermarks:
-            self._watermarks[topic] = Watermark()
-            self._watermarks[topic].recall(channels)
-        idle_ms = timeouts.of(self._timing.moves[topic] in self._timing.holding)
-        return self._watermarks[topic].advance(channels, wall_ms, idle_ms)
+    def _advance(
+        self, key: str | TopicPartition, channels: list[WatermarkInput], wall_ms: int, timeouts: IdleTimeouts
+    ) -> int:
+        """Return the watermark that applies from the end offsets of a topic or partition on."""
+        if key not in self._watermarks:
+            self._watermarks[key] = Watermark()
+            self._watermarks[key].recall(channels)
+        idle_ms = timeouts.of(self._timing.is_holding(key if isinstance(key, str) else key.topic))
+        return self._watermarks[key].advance(channels, wall_ms, idle_ms)
 
     def _pass_mark(self, tp: TopicPartition, watermark_ms: int) -> None:
         """Advance a partition's watermark as far as the records that have been taken allow."""
         buffer, offset = self._reader.buffers[tp], self._reader.offset(tp)
-        current = self._ends[tp], watermark_ms
+        current = self._end(tp), watermark_ms
         for end_offset, time_ms in (self._marks.pop(tp, current), current):
             if offset < end_offset:
                 self._marks[tp] = end_offset, time_ms

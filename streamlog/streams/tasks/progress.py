@@ -45,6 +45,13 @@ class SavedTime(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True
     has_open_windows: bool = False
 
 
+class Route(msgspec.Struct, frozen=True, array_like=True):
+    """The path from an input partition to a topic that its task writes. See `Lineage` for the fields."""
+
+    delay_ms: int
+    is_retimed: bool
+
+
 class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
     """The progress of one input partition.
 
@@ -52,11 +59,13 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
         time_ms: The highest event time of the processed records.
         bound_ms: No unprocessed record will be ordered before this time.
         active_ms: The wall-clock time at which a record was last processed.
-        watermark_ms: For a repartition topic, the watermark at the committed offset.
+        watermark_ms: For a topic with a watermark, its value at the committed offset.
         done: For a repartition topic, the records after the committed offset that are already processed.
             See `reorder_buffer.py`.
         passed: How many of the offsets after the committed one need no processing.
         clocks: The stream times of the task's steps. All partitions of a task store the same ones.
+        routes: The repartition topics and output clocks that the partition's records reach, if other
+            applications follow this one.
     """
 
     time_ms: int = -1
@@ -66,6 +75,7 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
     done: tuple[tuple[int, int, int], ...] = ()
     clocks: dict[str, SavedTime] = {}
     passed: int = 0
+    routes: dict[str, Route] | None = None
 
     def encode(self) -> str:
         """Return the metadata string."""

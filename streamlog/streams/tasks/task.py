@@ -123,7 +123,7 @@ class Task:
         self.folds: dict[str, LoggedStore] = {}
         self.sends: list[OutputRecords] = []
         self.origin = BatchOrigin(())
-        self.time = TaskTime()
+        self.time = TaskTime(timing, plan)
         self.wall_ms = 0
         self.stream_ms = self.committed_ms = -1
         self.last_order = 0
@@ -298,7 +298,7 @@ class Task:
         for number, send in self._moves:
             if results[number] is not None and len(results[number]):
                 send(results[number])
-        self.time.catch_up()
+        self.time.catch_up(self.sends, wall_ms)
 
     def _run(self, numbers: Iterable[int], results: list[Any]) -> None:
         """Run some steps, and put their output into `results`."""

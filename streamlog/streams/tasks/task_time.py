@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
-from typing import NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, NamedTuple
 
-from streamlog.streams.rows.time_analysis import Lineage
+from streamlog.columns import Columns
+from streamlog.streams.rows.links import OutputClock
+from streamlog.streams.rows.time_analysis import Lineage, Timing
 from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 from streamlog.streams.tasks.watermarks import Watermark, WatermarkInput, clock_key
+
+if TYPE_CHECKING:
+    from streamlog.streams.rows.topology import Subtopology
+    from streamlog.streams.tasks.task import OutputRecords
 
 
 class IdleTimeouts(NamedTuple):
@@ -66,10 +72,16 @@ class TaskTime:
         committed_input_ms: The same before the current batch.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, timing: Timing, plan: Subtopology) -> None:
         self._tracked: dict[str, TrackedTime] = {}
         self.input_ms: dict[str, int] = {}
         self.committed_input_ms: dict[str, int] = {}
+        self._outputs = [
+            (timing.links.clocks[name], self.track(name, StreamTime(), lineage, lineage.delay_ms > 0))
+            for name, lineage in timing.outputs.items()
+            if not lineage.topics.isdisjoint(plan.sources)
+        ]
+        """The channels that other applications follow."""
 
     def track(self, name: str, time: StreamTime, lineage: Lineage, is_holding: bool) -> TrackedTime:
         """Start tracking a stream time, unless it is tracked already. The name must be stable across runs."""
@@ -135,8 +147,13 @@ class TaskTime:
         """Whether a stream time advances in the next batch even if that has no records."""
         return any(tracked.time.is_behind for tracked in self._tracked.values())
 
-    def catch_up(self) -> None:
-        """Advance all stream times to the watermarks that follow the batch."""
+    def catch_up(self, sends: Sequence[OutputRecords], wall_ms: int) -> None:
+        """Advance all stream times to the watermarks that follow the batch, whose output is `sends`."""
+        for clock, channel in self._outputs:
+            for send in sends:
+                if send.topic == clock.topic and send.keys:
+                    channel.time.observe(_newest_ms(send, clock, wall_ms))
+                    channel.active_ms = wall_ms
         for tracked in self._tracked.values():
             tracked.time.catch_up()
 
@@ -158,6 +175,17 @@ class TaskTime:
         self.committed_input_ms = dict(self.input_ms)
         for tracked in self._tracked.values():
             tracked.time.commit_time()
+
+
+def _newest_ms(send: OutputRecords, clock: OutputClock, wall_ms: int) -> int:
+    """Return the highest event time that a reader will find in some records."""
+    count, times = len(send.keys), send.timestamps
+    times = [times] * count if isinstance(times, int) else times
+    if clock.rule is not None:
+        headers = list(send.headers or [()] * count)
+        records = Columns(send.topic, -1, range(count), times, send.keys, list(send.values), headers)
+        times = clock.rule.extract(records, wall_ms).times
+    return max(times)
 
 
 def _saved_times(inputs: Iterable[Progress]) -> dict[str, SavedTime]:

@@ -6,17 +6,19 @@
 A watermark is the minimum over its inputs' times. An input is idle if it has had no record for the idle
 timeout. An idle input follows the highest time that any input had one idle timeout ago, so it delays results
 by at most that timeout. An input with a backlog is never skipped past its next record.
+
+The channels of a topic that other applications write are derived in the same way, from their progress.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from typing import Final, NamedTuple
 from zlib import crc32
 
 from streamlog.record import TopicPartition
-from streamlog.streams.rows.time_analysis import Timing
+from streamlog.streams.rows.time_analysis import Lineage
 from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
@@ -105,8 +107,25 @@ class Upstream:
     complete, because the writers had committed all earlier records together with their progress.
     """
 
-    def __init__(self, timing: Timing, states: Mapping[TopicPartition, PartitionState]) -> None:
-        self._timing, self._states = timing, states
+    def __init__(
+        self,
+        senders: Mapping[str, Lineage],
+        watermarked: Container[str],
+        states: Mapping[TopicPartition, PartitionState],
+        others: Mapping[str, list[WatermarkInput]],
+        is_other: bool = False,
+    ) -> None:
+        """Wrap a snapshot of one application.
+
+        Args:
+            senders: The lineage of the records that it writes to each topic.
+            watermarked: The topics that it reads with a watermark.
+            states: Its input partitions.
+            others: The channels of the input topics that other applications write.
+            is_other: Whether the snapshot is taken by an application that reads this one's output.
+        """
+        self._senders, self._watermarked, self._states = senders, watermarked, states
+        self._others, self._is_other = others, is_other
         self._bounds: dict[str, int] = {}
         self._channels: dict[str, list[WatermarkInput]] = {}
 
@@ -128,24 +147,39 @@ class Upstream:
             self._channels[topic] = [self._channel(topic, inputs) for inputs in self._writers(topic)]
         return self._channels[topic]
 
-    def input(self, topic: str, state: PartitionState) -> WatermarkInput:
-        """Return one partition as an input of its task's watermarks."""
+    def sources(self, topic: str, state: PartitionState) -> list[WatermarkInput]:
+        """Return the inputs of a partition's watermark.
+
+        Any producer can write to a topic that is not a repartition topic, so its own time is one of them.
+        """
+        if topic in self._senders and topic in self._watermarked:
+            return self.channels(topic)
         progress, is_lagging = state.progress, state.lag > 0
-        if topic not in self._timing.watermarked:
-            ceiling_ms = progress.bound_ms if is_lagging else UNLIMITED
+        ceiling_ms = progress.bound_ms if is_lagging else UNLIMITED
+        own = WatermarkInput(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
+        return [own, *self._others.get(topic, ())]
+
+    def input(self, topic: str, state: PartitionState, can_hold: bool = True) -> WatermarkInput:
+        """Return one partition as an input of its task's watermarks.
+
+        Args:
+            topic: The partition's topic.
+            state: Its state.
+            can_hold: Whether the task may have results that wait for the partition's watermark to catch up.
+        """
+        progress, sources = state.progress, self.sources(topic, state)
+        ceiling_ms = min(source.ceiling_ms for source in sources)
+        is_lagging = state.lag > 0 or any(source.is_lagging for source in sources)
+        if topic not in self._watermarked:
             return WatermarkInput(progress.time_ms, progress.active_ms, ceiling_ms, is_lagging)
-        channels = self.channels(topic)
-        is_current = not is_lagging and all(channel.time_ms <= progress.watermark_ms for channel in channels)
-        return WatermarkInput(
-            progress.watermark_ms,
-            max(channel.active_ms for channel in channels),
-            min(channel.ceiling_ms for channel in channels) if is_current else -1,
-            is_lagging or any(channel.is_lagging for channel in channels),
-        )
+        if state.lag > 0 or (can_hold and any(source.time_ms > progress.watermark_ms for source in sources)):
+            ceiling_ms = progress.watermark_ms
+        active_ms = max(source.active_ms for source in sources)
+        return WatermarkInput(progress.watermark_ms, active_ms, ceiling_ms, is_lagging)
 
     def _writers(self, topic: str) -> list[list[tuple[str, PartitionState]]]:
         """Return, for each task that writes to a topic, the input partitions that its records come from."""
-        lineage, _ = self._timing.senders[topic]
+        lineage = self._senders[topic]
         tasks: dict[int, list[tuple[str, PartitionState]]] = {}
         for tp, state in self._states.items():
             if tp.topic in lineage.topics:
@@ -155,22 +189,41 @@ class Upstream:
     def _partition_bound(self, topic: str, state: PartitionState) -> int:
         if state.lag > 0:
             return state.progress.bound_ms
-        return self.bound(topic) if topic in self._timing.senders else UNLIMITED
+        return self.bound(topic) if topic in self._senders else UNLIMITED
 
     def _channel(self, topic: str, partitions: Sequence[tuple[str, PartitionState]]) -> WatermarkInput:
-        lineage, _ = self._timing.senders[topic]
-        key = clock_key(topic)
+        lineage, key = self._senders[topic], clock_key(topic)
         saved = max(
             (state.progress.clocks.get(key, SavedTime(-1)) for _, state in partitions),
             key=lambda saved: saved.now_ms,
         )
-        inputs = [self.input(name, state) for name, state in partitions]
+        # In a chain, a task may be stopped before its watermark has caught up, or it may have no records
+        # while others do. It must then hold readers back only if it can have results left to write.
+        is_chained = self._is_other or not lineage.topics.isdisjoint(self._others)
+        can_hold = lineage.delay_ms > 0 or not is_chained
+        inputs = [self.input(name, state, can_hold) for name, state in partitions]
+        is_lagging = any(channel.is_lagging for channel in inputs)
         ceiling_ms = min(channel.ceiling_ms for channel in inputs)
         if ceiling_ms < UNLIMITED:
-            ceiling_ms = -1 if lineage.is_retimed or lineage.is_foreign else ceiling_ms - lineage.delay_ms
+            is_unknown = lineage.is_foreign or (lineage.is_retimed and (is_lagging or not is_chained))
+            ceiling_ms = -1 if is_unknown else ceiling_ms - lineage.delay_ms
         return WatermarkInput(
             saved.now_ms,
             saved.active_ms,
-            min(ceiling_ms, saved.ceiling_ms),
-            saved.has_open_windows or any(channel.is_lagging for channel in inputs),
+            min(ceiling_ms, saved.ceiling_ms if can_hold else UNLIMITED, self._held_from(lineage)),
+            saved.has_open_windows or is_lagging,
         )
+
+    def _held_from(self, lineage: Lineage) -> int:
+        """Return the time from which another application holds results back until it gets newer records.
+
+        Readers do not skip past it, just as a step does not skip `Lineage.held`.
+        """
+        if not self._is_other or not lineage.delay_ms:
+            return UNLIMITED
+        time_ms = max(
+            self.input(tp.topic, state).time_ms
+            for tp, state in self._states.items()
+            if tp.topic in lineage.topics
+        )
+        return UNLIMITED if time_ms < 0 else time_ms - lineage.delay_ms

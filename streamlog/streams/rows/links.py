@@ -1,0 +1,57 @@
+"""Links between applications that are chained by topics, through which watermarks pass.
+
+    web ----> writer --\\
+    mobile -> writer ---> clicks ---> reader with windows
+
+Such a topic interleaves the records of several tasks, like a repartition topic, and its readers derive its
+watermark in the same way. Only SQL queries have links, because their catalogue lists each topic's writers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final, NamedTuple
+
+from streamlog.streams.rows.event_time import TimeRule
+
+
+class Feed(NamedTuple):
+    """An input topic that other applications write, or have written.
+
+    Attributes:
+        clock: The name under which they commit the time of their output, as this reader measures it.
+        writers: The names of those that still exist.
+        is_ordered: Whether the records keep the order of a single input partition, and so need no watermark.
+    """
+
+    clock: str
+    writers: tuple[str, ...]
+    is_ordered: bool = False
+
+
+Inputs = Mapping[str, Feed | None]
+"""The input topics of an application, with None for those that no other application writes."""
+
+
+class OutputClock(NamedTuple):
+    """The event time of an output topic. Without a rule, it is the timestamp of the records."""
+
+    topic: str
+    rule: TimeRule | None
+
+
+class Links(NamedTuple):
+    """The position of an application in a chain.
+
+    Attributes:
+        feeds: The input topics that other applications write.
+        writers: The inputs of all applications upstream. Each one comes after those that it reads from.
+        clocks: The output times that other applications follow, by name. They require a single sink.
+    """
+
+    feeds: Mapping[str, Feed] = {}
+    writers: Mapping[str, Inputs] = {}
+    clocks: Mapping[str, OutputClock] = {}
+
+
+NO_LINKS: Final = Links()

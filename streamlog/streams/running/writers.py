@@ -1,0 +1,196 @@
+"""Follow the progress of the applications that write an application's input topics. See `rows/links.py`.
+
+A writer's progress is read from the committed offsets of its group, wherever it runs and even if it is stopped.
+Its topology is not needed, because the metadata of each offset names the topics that the partition feeds.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from contextlib import ExitStack, suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster.internals import backend_of
+from streamlog.client.groups.consumer_group import committed_with_metadata
+from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
+from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
+from streamlog.streams.rows.links import Feed, Links
+from streamlog.streams.rows.time_analysis import Lineage
+from streamlog.streams.tasks.progress import Progress, decode_progress
+from streamlog.streams.tasks.stream_time import UNLIMITED
+from streamlog.streams.tasks.watermarks import PartitionState, Upstream, WatermarkInput
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.consuming.consumer import Consumer
+
+STALL_MS: Final = 60_000
+"""How long a writer can hold a watermark back without advancing before that is logged."""
+Committed = Mapping[TopicPartition, tuple[int, Progress]]
+
+
+class Writers:
+    """The applications upstream of one application.
+
+    Attributes:
+        committed: The offsets and progress of each writer, as of the last call to `refresh`.
+    """
+
+    def __init__(self, cluster: Cluster, name: str, links: Links) -> None:
+        self._cluster, self._name, self._links = cluster, name, links
+        self._groups = {writer: cluster.consumer_group(writer) for writer in links.writers}
+        self._resources = ExitStack()
+        self._consumer: Consumer | None = None
+        self.committed: dict[str, Committed] = {}
+        self._states: dict[str, dict[TopicPartition, PartitionState]] = {}
+        self._channels: dict[tuple[str, str], list[WatermarkInput]] = {}
+        self._denied: set[str] = set()
+        self._stalls: dict[str, tuple[int, int, int]] = {}
+        """The limit of each writer that holds a watermark back, since when, and the reader's time then."""
+
+    def close(self) -> None:
+        self._resources.close()
+
+    def refresh(self) -> None:
+        """Read the progress of all writers. Their output is below any high watermark that is read later."""
+        self.committed, self._states, self._channels = {}, {}, {}
+        for writer in self._groups:
+            try:
+                found = committed_with_metadata(self._groups[writer], None)
+                committed = {
+                    tp: (one.offset, decode_progress(one.metadata, False)) for tp, one in found.items()
+                }
+                self._states[writer] = self._states_of(writer, committed)
+                self.committed[writer] = committed
+            except AuthorizationError as error:
+                self._log_denied(writer, error)
+
+    def channels(self, feed: Feed) -> list[WatermarkInput]:
+        """Return the inputs of a topic's watermark, one for each task that writes to it."""
+        return [channel for writer in feed.writers for channel in self._channels_of(writer, feed.clock)]
+
+    def holding_back(self) -> list[str]:
+        """Return the writers, direct or not, that can still write results for their existing input."""
+        found = {
+            writer
+            for inputs in (self._links.feeds, *self._links.writers.values())
+            for feed in filter(None, inputs.values())
+            for writer in feed.writers
+            if any(channel.ceiling_ms < UNLIMITED for channel in self._channels_of(writer, feed.clock))
+        }
+        return [writer for writer in self._groups if writer in found]
+
+    def log_stalls(self, topics: Iterable[str], time_ms: int, wall_ms: int) -> None:
+        """Log the writers that have long held a watermark back. `time_ms` is the highest time that was read."""
+        stalls = {}
+        for topic in topics:
+            feed = self._links.feeds[topic]
+            for writer in feed.writers:
+                channels = self._channels_of(writer, feed.clock)
+                limit_ms = min((max(one.time_ms, one.ceiling_ms) for one in channels), default=UNLIMITED)
+                if limit_ms >= time_ms:
+                    continue
+                stall = self._stalls.get(writer)
+                if stall is None or stall[0] != limit_ms:
+                    stall = limit_ms, wall_ms, time_ms
+                is_overtaken = time_ms > stall[2] or any(channel.is_lagging for channel in channels)
+                if is_overtaken and wall_ms - stall[1] >= STALL_MS:
+                    self._log_stall(writer, topic)
+                    stall = limit_ms, UNLIMITED, time_ms
+                stalls[writer] = stall
+        self._stalls = stalls
+
+    def _log_stall(self, writer: str, topic: str) -> None:
+        Logger("streamlog.streams").log(
+            WARNING,
+            "query %s keeps its windows open for query %s, which writes to %s and has not advanced for %d s. "
+            "Run it and the queries that it reads from, give it newer records, or TERMINATE it",
+            self._name,
+            writer,
+            topic,
+            STALL_MS // 1000,
+        )
+
+    def _log_denied(self, writer: str, error: AuthorizationError) -> None:
+        if writer not in self._denied:
+            self._denied.add(writer)
+            Logger("streamlog.streams").log(
+                WARNING,
+                "query %s cannot wait for query %s, whose results may therefore be late: %s. Allow Describe "
+                "on that query's group and topics",
+                self._name,
+                writer,
+                error,
+            )
+
+    def _states_of(self, writer: str, committed: Committed) -> dict[TopicPartition, PartitionState]:
+        """Return the state of each partition that a writer reads. Those upstream must have been read before."""
+        inputs = self._links.writers[writer]
+        topics = {*inputs, *(tp.topic for tp in committed)}
+        topics.update(name for _, progress in committed.values() for name in progress.routes or ())
+        ends: dict[TopicPartition, int] = {}
+        with backend_of(self._cluster).together():
+            for topic in sorted(filter(_is_topic, topics)):
+                with suppress(UnknownTopicOrPartitionError):
+                    ends |= high_watermarks(self._cluster, topic)
+        # An open transaction in a source is not a backlog. That of a writer may be in its progress already.
+        sources = [
+            tp
+            for tp, end in ends.items()
+            if tp.topic in inputs and inputs[tp.topic] is None and end > committed.get(tp, (0,))[0]
+        ]
+        if sources:
+            if self._consumer is None:
+                consumer = self._cluster.consumer(isolation_level="read_committed")
+                self._consumer = self._resources.enter_context(consumer)
+            with suppress(UnknownTopicOrPartitionError):
+                ends |= self._consumer.end_offsets(sources)
+        states = {}
+        for tp, end in ends.items():
+            offset, progress = committed.get(tp, (0, Progress()))
+            states[tp] = PartitionState(progress, max(0, end - offset - progress.passed))
+        return states
+
+    def _channels_of(self, writer: str, clock: str) -> list[WatermarkInput]:
+        if writer not in self._states:
+            return []
+        if (writer, clock) not in self._channels:
+            states = self._states[writer]
+            feeds = {topic: feed for topic, feed in self._links.writers[writer].items() if feed is not None}
+            senders = _senders(states, clock)
+            watermarked = {*senders, *(topic for topic, feed in feeds.items() if not feed.is_ordered)}
+            others = {topic: self.channels(feed) for topic, feed in feeds.items()}
+            upstream = Upstream(senders, watermarked, states, others, is_other=True)
+            self._channels[writer, clock] = upstream.channels(clock)
+        return self._channels[writer, clock]
+
+
+def high_watermarks(cluster: Cluster, topic: str) -> dict[TopicPartition, int]:
+    """Return the high watermark of each partition of a topic."""
+    with backend_of(cluster).together():  # On Kafka, one request covers all partitions.
+        return {partition.topic_partition: partition.high_watermark for partition in cluster.topic(topic)}
+
+
+def _is_topic(name: str) -> bool:
+    """Return whether the name of a route is that of a repartition topic. The name of a clock has a space."""
+    return " " not in name
+
+
+def _senders(states: Mapping[TopicPartition, PartitionState], clock: str) -> dict[str, Lineage]:
+    """Rebuild the lineages of a writer's repartition topics and output from the routes that it has committed.
+
+    A topic without committed routes is assumed to feed the output, with records of any time.
+    """
+    senders: dict[str, Lineage] = {}
+    for tp, state in states.items():
+        for name, route in (state.progress.routes or {}).items():
+            topics = senders[name].topics if name in senders else frozenset()
+            senders[name] = Lineage(topics | {tp.topic}, delay_ms=route.delay_ms, is_retimed=route.is_retimed)
+    unknown = {tp.topic for tp in states}
+    if clock in senders:
+        unknown -= {tp.topic for tp, state in states.items() if state.progress.routes is not None}
+    if unknown or clock not in senders:
+        known = senders.get(clock, Lineage(frozenset()))
+        senders[clock] = known._replace(topics=known.topics | unknown, is_retimed=True)
+    return senders
