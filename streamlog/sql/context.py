@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -16,6 +17,7 @@ from streamlog.sql.persistent.catalogue.entries import TOPIC, Catalogue, Catalog
 from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
 from streamlog.sql.persistent.planner import Planner
 from streamlog.sql.persistent.workers.catch_up import CatchUp
+from streamlog.sql.persistent.workers.chains import Chains
 from streamlog.sql.persistent.workers.migration import migrate
 from streamlog.sql.persistent.workers.query_group import QueryGroup
 from streamlog.sql.persistent.workers.supervisor import Workers
@@ -38,7 +40,10 @@ class Context:
         self.planner = Planner(cluster, self.catalogue)
         self.statuses = QueryStatuses(self.catalogue.log)
         self.workers = Workers(cluster, self.catalogue, self.statuses, self._application, self.group)
-        self.catch_up_queries = CatchUp(cluster, self.catalogue, self.statuses, self.workers, self.group)
+        self.chains = Chains(cluster, self.catalogue, self.planner)
+        self.catch_up_queries = CatchUp(
+            cluster, self.catalogue, self.statuses, self.workers, self.chains, self.group
+        )
         """Brings the given queries up to date, in order."""
         self.stores = MaterializedTables(self)
         self.asserted = AssertedOffsets()
@@ -49,7 +54,7 @@ class Context:
         """Migrate a persistent query if necessary, and build the application that runs it."""
         migrate(self.cluster, self.catalogue, self.planner, entry)
         app = self.planner.application(entry)
-        app.program.kind = "query"
+        app.program.kind, app.program.links = "query", partial(self.chains.links, entry.name)
         return app
 
     def queries_behind(self, names: Sequence[str] | None) -> list[CatalogueEntry]:
@@ -115,6 +120,7 @@ class Context:
         """Stop a query in every process, and delete its state and status."""
         self.pause(entry)
         self.group(entry).wait_until_released()
+        self.chains.remember_output(entry)
         try:
             self.planner.reset(entry)
         except (IllegalStateError, NonEmptyGroupError):

@@ -216,6 +216,7 @@ def drop(context: Context, text: str, part: ScriptStatement, parameters: Paramet
     context.catalogue.put(made.name, None)
     if made.deletes_topic and known.topic in context.cluster.topics:
         context.cluster.delete_topic(known.topic)
+        context.chains.forget(known.topic)
     return done(f"dropped {made.name}" + (f" and topic {known.topic}" if made.deletes_topic else ""))
 
 

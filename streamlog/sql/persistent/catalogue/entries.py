@@ -3,7 +3,7 @@
     key: CLICKS     value: {"create": "CREATE STREAM clicks (...) WITH (...)", "query": null, ...}
 
 Each record holds its definition as SQL, so `streamlog consume _sql` displays it and the SQL parser loads it.
-Keys that start with `status:` hold the status of a query instead (see `status`).
+Keys that start with `status:` hold the status of a query instead (see `status`), or of a topic (see `chains`).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from streamlog.sql.functions.types import ANY_DECIMAL, BIGINT, UNKNOWN, SqlType,
 from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent.catalogue import log as catalogue_log
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
-from streamlog.sql.persistent.catalogue.log import CatalogueLog
+from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
 from streamlog.sql.typedefs import SqlValue
 
@@ -122,9 +122,9 @@ class Catalogue:
     def __init__(self, cluster: Cluster) -> None:
         self.log = CatalogueLog(cluster)
 
-    def entries(self) -> dict[str, CatalogueEntry]:
-        """Return all entries in creation order, keyed by uppercase name."""
-        values = self.log.read().values
+    def entries(self, snapshot: Snapshot | None = None) -> dict[str, CatalogueEntry]:
+        """Return all entries in creation order, keyed by uppercase name. By default they are the current ones."""
+        values = (snapshot or self.log.read()).values
         return {key: _decoded(value) for key, value in values.items() if not key.startswith(STATUS_PREFIX)}
 
     @property

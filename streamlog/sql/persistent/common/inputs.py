@@ -89,14 +89,6 @@ def side_of(
             has_plain_key=not source.has_registered_keys,
             event_time=source.event_time,
         )
-    event_time = source.event_time
-    needs_time = any(
-        isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)
-        for part in parts_of(query)
-    )
-    if event_time is None and needs_time and not is_table and source.semantics != FIRST_SEMANTICS:
-        # The windows of a pull query use whichever column is called rowtime.
-        event_time = next((EventTime(column) for column in known.order if column.lower() == "rowtime"), None)
     key = known.key_column
     type = UNKNOWN if key is None else source.columns.get(key, UNKNOWN)
     return QuerySource(
@@ -109,8 +101,22 @@ def side_of(
         known.keys,
         () if key is not None else known.keys.names,
         known.value_format != "NONE",
-        event_time,
+        event_time_of(known, query, source.semantics),
     )
+
+
+def event_time_of(known: Declaration, query: syntax.Query, semantics: int) -> EventTime | None:
+    """Return the column from which a query reads the event time of a source, or None for the timestamp."""
+    if known.event_time is not None or known.columns is None:
+        return known.event_time
+    needs_time = any(
+        isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)
+        for part in parts_of(query)
+    )
+    if not needs_time or known.kind == "TABLE" or semantics == FIRST_SEMANTICS:
+        return None
+    # The windows of a pull query use whichever column is called rowtime.
+    return next((EventTime(column) for column in known.order if column.lower() == "rowtime"), None)
 
 
 class SingleSource:

@@ -11,7 +11,7 @@ applies. A read-only cluster cannot run queries, so its result gets a warning in
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import cached_property
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -24,6 +24,7 @@ from streamlog.sql.execution import warn
 from streamlog.sql.persistent.planner import can_hold_results, query_of
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
+from streamlog.streams.running.writers import Committed, Writers
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -31,8 +32,10 @@ if TYPE_CHECKING:
     from streamlog.record import TopicPartition
     from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
     from streamlog.sql.persistent.catalogue.status import QueryStatuses
+    from streamlog.sql.persistent.workers.chains import Chains
     from streamlog.sql.persistent.workers.supervisor import Workers
     from streamlog.sql.persistent.workers.worker import Worker
+    from streamlog.streams.rows.links import Links
 
 STALLED_MS_MAX: Final = 60_000
 """The time limit for other processes that commit nothing."""
@@ -47,12 +50,20 @@ FETCH_WAIT_MS: Final = 10
 """On Kafka, a seek takes effect only after the pending fetch has returned."""
 
 
+class _Chain(NamedTuple):
+    """The state of the other queries that can release a query's results without giving it a record."""
+
+    links: Links
+    committed: dict[str, Committed]
+
+
 class _Confirmed(NamedTuple):
     """The state in which a query was last found to be up to date."""
 
     revision: int
     group: QueryGroup
     ends: dict[TopicPartition, int]
+    chain: _Chain
     assignment: tuple[Worker, int] | None
     """The local worker that had all partitions, and the number of its rebalances."""
 
@@ -66,10 +77,11 @@ class CatchUp:
         catalogue: Catalogue,
         statuses: QueryStatuses,
         workers: Workers,
+        chains: Chains,
         group: Callable[[CatalogueEntry], QueryGroup],
     ) -> None:
         self.cluster, self.catalogue, self.statuses, self.workers = cluster, catalogue, statuses, workers
-        self._group = group
+        self._chains, self._group = chains, group
         self._confirmed: dict[str, _Confirmed] = {}
 
     def __call__(self, entries: Iterable[CatalogueEntry]) -> None:
@@ -79,20 +91,43 @@ class CatchUp:
             StreamlogTimeoutError: Other processes run a query, and have made no progress for a minute.
             StreamlogError: A query failed, also after a restart.
         """
+        done: set[str] = set()
         for entry in entries:
-            while not self._catch_up(entry.name):
+            chain = self._check_chain(entry, done)
+            while not self._catch_up(entry.name, chain):
                 pass
+            done.add(entry.name)
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
                 warn(self.workers.status_of(entry.name).warnings(entry.name))
 
-    def _catch_up(self, name: str) -> bool:
+    def _check_chain(self, entry: CatalogueEntry, done: set[str]) -> _Chain:
+        """Read the progress of the queries upstream, and warn of stopped ones that hold results back.
+
+        Args:
+            entry: The query that reads their output.
+            done: The queries that have just been brought up to date.
+        """
+        links = self._chains.links(entry.name)
+        if not links.writers or not can_hold_results(query_of(entry)):
+            return _Chain(links, {})
+        with closing(Writers(self.cluster, entry.name, links)) as writers:
+            writers.refresh()
+        for name in writers.holding_back():
+            writer = None if name in done else self.catalogue.find(name)
+            if writer is not None and writer.query and not self._group(writer).runners():
+                state = "is paused" if writer.is_paused else "is not running"
+                message = f"query {entry.name} holds results back for query {name}, which {state}"
+                warn([ResultWarning(f"{message}; RESUME or TERMINATE it", 0)])
+        return _Chain(links, writers.committed)
+
+    def _catch_up(self, name: str, chain: _Chain) -> bool:
         """Bring one query up to date. Return False if its entry changed in the meantime."""
         known = self._confirmed.get(name)
         if known is not None and known.revision != self.catalogue.revision(name):
             known = None
-        if known is not None and known.ends == known.group.high_watermarks(known.group.inputs):
+        if known and known.chain == chain and known.ends == known.group.high_watermarks(known.group.inputs):
             return True
         self._confirmed.pop(name, None)
         entry, revision = self.catalogue.versioned(name)
@@ -109,7 +144,7 @@ class CatchUp:
             assignment = None if wait.owner is None else (wait.owner, wait.owner.assignments)
             is_known = assignment is not None and known is not None and known.assignment == assignment
             if (is_known and not self.workers.is_remote) or wait.until_visible():
-                self._confirmed[name] = _Confirmed(revision, group, ends, assignment)
+                self._confirmed[name] = _Confirmed(revision, group, ends, chain, assignment)
         return self.catalogue.revision(name) == revision
 
 

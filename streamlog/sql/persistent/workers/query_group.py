@@ -7,14 +7,16 @@ requires joining the group, write access, or the functions that the query calls.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cancellation import check_cancelled
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.running.main_loop import claimant
+from streamlog.streams.running.writers import high_watermarks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -70,14 +72,10 @@ class QueryGroup:
 
     def high_watermarks(self, topics: Sequence[str]) -> dict[TopicPartition, int]:
         """Return the high watermark of each partition of those topics that exist."""
-        ends = {}
+        ends: dict[TopicPartition, int] = {}
         for name in topics:
-            try:
-                with backend_of(self.cluster).together():  # On Kafka, one request covers all partitions.
-                    for partition in self.cluster.topic(name):
-                        ends[TopicPartition(name, partition.number)] = partition.high_watermark
-            except UnknownTopicOrPartitionError:
-                continue
+            with suppress(UnknownTopicOrPartitionError):
+                ends |= high_watermarks(self.cluster, name)
         return ends
 
     def lag(self) -> int:

@@ -302,6 +302,8 @@ class Workers:
                     self._restart(key)
                 elif worker.is_running:
                     worker.check_requests()
+                    if (engine := worker.app.program.engine) is not None and engine.has_new_links:
+                        engine.wake()
                     worker.publish_if_due()
             has_standby = any(
                 is_standby and not self._runs_here(key) for key, is_standby in self._kept.items()
