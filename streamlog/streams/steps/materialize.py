@@ -64,7 +64,12 @@ def materialized(table: AnyTable) -> AnyTable:
     """Return the table, backed by a store if it does not have one yet."""
     if table.node.store is not None and not table.node.store.is_internal:
         return table
-    return kept_as(table, _default_name(table))
+    name = _default_name(table)
+    _, owner = table.program.topology.stores.get(name, (None, None))
+    if owner is not None and owner.kind == "kept" and owner.parents == (table.node,):  # joined before
+        format = table.value_format or table.program.format(UNNAMED, "value")
+        return table.program.table(owner, table.key_format, format, table.windows)
+    return kept_as(table, name)
 
 
 def kept_as(table: AnyTable, store: str) -> AnyTable:

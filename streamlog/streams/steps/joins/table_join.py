@@ -4,9 +4,10 @@
     table   -----a-------null----->     its position: (A, None), (B, a), (C, None) in a left join.
 
 In a table-table join, a change on either side updates or deletes the joined row. The update has the later
-timestamp of the two rows, and the headers of the change.
+timestamp of the two rows, and the headers of the change. If one input record changes a key on both sides, as in a
+self-join, the joined row is updated once, from both old rows to both new rows.
 
-If one input record both changes a table and is joined with it, the change is applied first.
+If one input record both changes a table and is joined with it as a stream, the change is applied first.
 
 Source: Kafka KStreamKTableJoinProcessor, KTableKTableInnerJoin.
 """
@@ -16,9 +17,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import compress, starmap
+from operator import attrgetter
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from streamlog.errors import ConfigError
+from streamlog.record import Headers
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import Expression
@@ -180,6 +185,17 @@ def _satisfying(
     return [other if other is not None and next(results) else None for other in others]
 
 
+class _RowsChange(msgspec.Struct, gc=False):
+    """The left and the right row of a key, before and after a change."""
+
+    key: bytes | None
+    before: tuple[Value, Value]
+    after: tuple[Value, Value]
+    timestamp: int
+    position: int
+    headers: Headers
+
+
 class TableJoin:
     """The operator of one table-table join in one task."""
 
@@ -196,14 +212,18 @@ class TableJoin:
         self._task, self._node, self._joiner, self._needs, self._tables = task, node, joiner, needs, tables
 
     def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
+        changes = _combined(self._changes(left, right, 0), self._changes(right, left, 1))
         updates = []
-        if left is not None and len(left):
-            updates += self._updates(left, right, 0)
-        if right is not None and len(right):
-            updates += self._updates(right, left, 1)
+        for change in changes:
+            try:
+                old, new = self._row(*change.before), self._row(*change.after)
+            except Exception as error:
+                self._task.judge(change.position, error, self._node)
+                continue
+            if old is not None or new is not None:
+                updates.append((change.key, new, change.timestamp, change.position, old, change.headers))
         if not updates:
             return None
-        updates.sort(key=lambda update: update[3])
         keys, values, timestamps, order, olds, headers = (
             list(column) for column in zip(*updates, strict=True)
         )
@@ -211,40 +231,58 @@ class TableJoin:
             keys, values, None, timestamps, order, olds, headers=headers if any(headers) else None
         )
 
-    def _updates(self, changes: RowBatch, other_changes: RowBatch | None, side: int) -> list[tuple[Any, ...]]:
-        """Join each change of one side with the other side's row as it was at that position."""
-        table, updates, never_matches = self._tables[1 - side], [], self._never_matches
+    def _changes(self, own: RowBatch | None, others: RowBatch | None, side: int) -> list[_RowsChange]:
+        """Pair each change of one side with the other side's row as it was after that position."""
+        if not own:
+            return []
+        table, changes, never_matches = self._tables[1 - side], [], self._never_matches
         for key, old, new, timestamp, position, headers, other, other_ms in zip(
-            changes.keys,
-            changes.olds or [],
-            changes.shown,
-            changes.timestamps,
-            changes.order,
-            changes.headers or [()] * len(changes),
-            table.values(changes.keys, changes.order, other_changes),
-            table.timestamps(changes.keys, changes.order, other_changes),
+            own.keys,
+            own.olds or [],
+            own.shown,
+            own.timestamps,
+            own.order,
+            own.headers or [()] * len(own),
+            table.values(own.keys, own.order, others),
+            table.timestamps(own.keys, own.order, others),
             strict=True,
         ):
             if never_matches is not None and key is not None and never_matches(key):
                 key, other = key + _UNMATCHED_RIGHT * side, None
-            try:
-                before, after = self._row(old, other, side), self._row(new, other, side)
-            except Exception as error:
-                self._task.judge(position, error, self._node)
-                continue
-            if before is not None or after is not None:
-                updated_ms = timestamp if other is None else max(timestamp, other_ms)
-                updates.append((key, after, updated_ms, position, before, headers))
-        return updates
+            before, after = ((other, old), (other, new)) if side else ((old, other), (new, other))
+            updated_ms = timestamp if other is None else max(timestamp, other_ms)
+            changes.append(_RowsChange(key, before, after, updated_ms, position, headers))
+        return changes
 
-    def _row(self, own: Value, other: Value, side: int) -> Value:
+    def _row(self, left: Value, right: Value) -> Value:
         """Return the joined value of two rows, or None if the join has no row for them."""
-        left, right = (other, own) if side else (own, other)
         if left is None and (self._needs[0] or right is None):
             return None
         if right is None and (self._needs[1] or left is None):
             return None
         return self._joiner(left, right)
+
+
+def _combined(lefts: list[_RowsChange], rights: list[_RowsChange]) -> list[_RowsChange]:
+    """Merge the changes of both sides by position, making one of those that have the same key and position."""
+    if not lefts or not rights:
+        return lefts or rights
+    identity = attrgetter("position", "key")
+    on_both_sides = set(map(identity, lefts)).intersection(map(identity, rights))
+    if on_both_sides:
+        first_lefts, first_rights = (
+            {identity(one): one for one in reversed(side)} for side in (lefts, rights)
+        )
+        last_rights = {identity(one): one for one in rights}
+        for both in on_both_sides:
+            change, last = first_lefts[both], last_rights[both]
+            change.before = change.before[0], first_rights[both].before[1]
+            change.after, change.timestamp = last.after, max(change.timestamp, last.timestamp)
+        lefts = [
+            one for one in lefts if identity(one) not in on_both_sides or one is first_lefts[identity(one)]
+        ]
+        rights = [one for one in rights if identity(one) not in on_both_sides]
+    return sorted(lefts + rights, key=attrgetter("position"))
 
 
 def join_tables(
