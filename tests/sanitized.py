@@ -23,6 +23,7 @@ TESTS = [
     "tests/_native/test_columns.py",
     "tests/_native/test_sql_columns.py",
     "tests/_native/test_interface.py",
+    "tests/streams/rows/test_copies.py",
     "tests/test_reference_cycles.py",
     "tests/storage/test_records.py",
     "tests/client/consuming/test_iterating.py",

@@ -14,6 +14,7 @@ extern PyMethodDef json_functions[]; /* json_fields.c */
 extern PyMethodDef vector_functions[]; /* vectors.c */
 extern PyMethodDef group_functions[]; /* groups.c */
 extern PyMethodDef stateful_functions[]; /* stateful.c */
+extern PyMethodDef copy_functions[]; /* copies.c */
 extern PyMethodDef client_functions[]; /* client.c */
 int prepare_client(void);
 extern PyMethodDef list_functions[]; /* lists.c */

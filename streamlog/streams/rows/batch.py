@@ -145,7 +145,7 @@ class RowBatch:
         low, high = bisect_left(order, first), bisect_left(order, last)
         return self._each(lambda column: column[low:high])
 
-    def with_values(self, values: list[Value], encoded: list[bytes | None] | None = None) -> RowBatch:
+    def with_values(self, values: list[Value], encoded: Later[list[bytes | None] | None] = None) -> RowBatch:
         """Return the same records with different values."""
         return RowBatch(
             self._keys,

@@ -16,7 +16,6 @@ import sys
 from binascii import a2b_base64, b2a_base64
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterable
-from copy import deepcopy
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from importlib import import_module
@@ -28,14 +27,7 @@ from uuid import UUID
 import msgspec
 
 from streamlog.client.foreign_types import is_numpy, is_pydantic
-from streamlog.streams.rows.classes import (
-    contents_of,
-    field_names,
-    find_class,
-    is_supported,
-    name_of,
-    rebuild,
-)
+from streamlog.streams.rows.classes import contents_of, find_class, is_supported, name_of, rebuild
 from streamlog.streams.rows.typedefs import Value
 
 SUPPORTED: Final = (
@@ -203,38 +195,6 @@ def _tagged_numpy(value: Value) -> list[Any]:
     if array.dtype.kind not in "biufcmMSU" or type(value) is numpy.matrix:
         raise TypeError(f"a NumPy {type(value).__name__} of dtype {array.dtype} is not supported")
     return ["numpy", array.dtype.str, _base64(array.tobytes()), array is not value, *array.shape]
-
-
-def copied(value: Value) -> Value:
-    """Return a deep copy. For built-in containers this is several times faster than `copy.deepcopy`."""
-    kind = type(value)
-    if kind in IMMUTABLE:
-        return value
-    if kind is dict:
-        if IMMUTABLE.issuperset(map(type, value.values())):
-            return value.copy()
-        return dict(zip(value, map(copied, value.values()), strict=True))
-    if kind is list or kind is tuple:
-        return kind(value if IMMUTABLE.issuperset(map(type, value)) else map(copied, value))
-    return value.copy() if kind is set else _copied_object(value)
-
-
-def _copied_object(value: Value) -> Value:
-    """Return a deep copy without `deepcopy` where possible, because that repeats a Struct's `__post_init__`."""
-    kind: Any = type(value)
-    if kind is deque:
-        return deque(map(copied, value), value.maxlen)
-    if kind is defaultdict or kind is OrderedDict:
-        result = value.copy()
-        result.update(zip(value, map(copied, value.values()), strict=True))
-        return result
-    if (
-        field_names(kind)
-        and not is_pydantic(kind)
-        and all(hasattr(value, name) for name in field_names(kind))
-    ):
-        return rebuild(kind, *copied(contents_of(value)))
-    return deepcopy(value)
 
 
 def is_builtin(value: Value) -> bool:

@@ -13,11 +13,11 @@ import msgspec
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import blocking
+from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.expressions import Selector, col
 from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, fold_groups
 from streamlog.streams.rows.number_column import NumberColumn
 from streamlog.streams.rows.signatures import check_signature
-from streamlog.streams.rows.type_tags import copied
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
 from streamlog.streams.steps.aggregates.identity import identity
