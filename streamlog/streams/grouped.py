@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.async_calls import blocking
+from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import Node
@@ -126,16 +127,18 @@ class Grouped(SuggestsNames, Generic[K, V]):
                 value=repr(store)[:80],
                 allowed="a name, or an aggregate",
             )
+        windows = self._windows
         aggregates = Aggregates(
             one,
             named,
             self._of.value_format,
             is_table=self._is_table,
-            allows_members=not isinstance(self._windows, KeyWindows),
+            allows_members=not isinstance(windows, KeyWindows),
+            has_overlaps=isinstance(windows, TimeWindows) and windows.advance_ms < windows.size_ms,
         )
         name = store or self._default_name(aggregates)
         return add_aggregation(
-            self._of, name, aggregates, self._key, self._key_format, self._windows, late=self._late
+            self._of, name, aggregates, self._key, self._key_format, windows, late=self._late
         )
 
     def top(
@@ -238,4 +241,4 @@ def _windows_of_table(table: Table[Any, Any]) -> Windows | None:
 
 
 def _tagged(number: int) -> Callable[[Any], list[Any]]:
-    return lambda value: [number, value]
+    return read_only(lambda value: [number, value])

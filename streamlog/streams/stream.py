@@ -19,7 +19,7 @@ from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
-from streamlog.streams.steps.evaluation import computed
+from streamlog.streams.steps.evaluation import computed, elements_of
 
 if TYPE_CHECKING:
     from streamlog.streams.grouped import Grouped
@@ -226,12 +226,18 @@ class Stream(SuggestsNames, Generic[K, V]):
 
         def open(task: Task) -> Operate:
             def operate(rows: RowBatch) -> RowBatch:
+                # Copies that are not passed on are made for each call, which is faster than all in advance.
+                on_copies = (not keeps and node in task.ownership.copying) or (
+                    node in task.ownership.preserving and rows.encoded is not None
+                )
+                if not on_copies:
+                    rows = task.owned(node, rows)
                 if with_key:
                     rows = rows.with_values(list(zip(rows.keys, rows.shown, strict=True)), rows.encoded)
                 if overlapping is None:
-                    results, rows = computed(task, column, rows, node)
+                    results, rows = computed(task, column.on_copies() if on_copies else column, rows, node)
                 else:
-                    results, rows = overlapping.computed(task, rows, node)
+                    results, rows = overlapping.computed(task, rows, node, on_copies)
                 if with_key:
                     rows = rows.with_values([value for _, value in rows.shown], rows.encoded)
                 return change(rows, results)
@@ -248,6 +254,8 @@ class Stream(SuggestsNames, Generic[K, V]):
                 asks=looks_at(column),
                 passes=ALL if keeps else [EACH],
                 is_by_row=True,
+                modifies=column.modifies,
+                shares=kind == "flat_map" or (kind == "map" and column.has_constants),
             )
         )
         format = (
@@ -346,7 +354,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value=repr(branches)[:80],
                 allowed="a dict of topics and conditions",
             )
-        columns = [ColumnFunction(condition, "split") for condition in branches.values()]
+        columns = [ColumnFunction(condition, "split").on_copies() for condition in branches.values()]
 
         def open(task: Task) -> Operate:
             def operate(rows: RowBatch) -> list[RowBatch]:
@@ -544,16 +552,9 @@ class Stream(SuggestsNames, Generic[K, V]):
                 value=repr(other)[:80],
                 allowed="a table, or a stream and a time limit",
             )
-        from streamlog.streams.steps.joins.table_join import (
-            ValueJoiner,
-            checked_condition,
-            checked_joiner,
-            join_table,
-        )
+        from streamlog.streams.steps.joins.table_join import checked_condition, checked_joiner, join_table
 
-        return join_table(
-            self, word, other, ValueJoiner(checked_joiner(function, word)), value, checked_condition(where)
-        )
+        return join_table(self, word, other, checked_joiner(function, word), value, checked_condition(where))
 
     # -- deduplication and top-N -----------------------------------------------------------------------------
 
@@ -698,7 +699,7 @@ def _nth(number: int) -> Callable[[Task], Operate]:
 
 def _flattened(rows: RowBatch, results: list[Any]) -> RowBatch:
     if not set(map(type, results)) <= {list, tuple}:
-        results = list(map(list, results))
+        results = list(map(elements_of, results))
     counts = list(map(len, results))
 
     def repeated(column: Sequence[Any]) -> list[Any]:

@@ -125,6 +125,7 @@ class Table(SuggestsNames, Generic[K, V]):
                 return made
 
             def operate(rows: RowBatch) -> RowBatch:
+                rows = task.owned(node, rows)
                 olds = side(rows, rows.olds or [None] * len(rows))
                 new_values = side(rows, rows.shown)
                 changed = [
@@ -137,7 +138,17 @@ class Table(SuggestsNames, Generic[K, V]):
             return operate
 
         node = self.program.add(
-            Node(kind, [self.node], open, detail=column, asks=[VALUES, OLDS], passes=[EACH], is_table=True)
+            Node(
+                kind,
+                [self.node],
+                open,
+                detail=column,
+                asks=[VALUES, OLDS],
+                passes=[EACH],
+                is_table=True,
+                modifies=column.modifies,
+                shares=column.has_constants,
+            )
         )
         return self.program.table(node, self.key_format, format, self.windows)
 

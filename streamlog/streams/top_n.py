@@ -10,6 +10,7 @@ import msgspec
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
@@ -48,7 +49,8 @@ class TopArguments:
                 value=repr(n)[:80],
                 allowed="an integer of at least 1",
             )
-        self.n, self.by, self.smallest = n, ColumnFunction(by, "top"), smallest
+        self.n, self.smallest = n, smallest
+        self.by = ColumnFunction(by, "top").on_copies()  # it is also applied to stored values
 
     def __repr__(self) -> str:
         return f"{'smallest' if self.smallest else 'largest'} {self.n} by {self.by}"
@@ -65,6 +67,7 @@ class WindowTop(Aggregate):
     holds = 2
 
     def __init__(self, arguments: TopArguments) -> None:
+        @read_only
         def with_compared(value: Any) -> list[Any] | None:
             (compared,) = arguments.by.of([value])
             return None if compared is None else [compared, value]
@@ -167,6 +170,7 @@ def top_of_table(table: AnyTable, arguments: TopArguments, store: str | None) ->
         )
         return RowBatch(rows.keys, afters, None, rows.timestamps, rows.order, olds)
 
+    @read_only
     def by(pair: Any) -> Any:
         return compared([pair])[0]
 
@@ -223,7 +227,7 @@ def distinct_of(stream: AnyStream, by: object, within: object, store: str | None
             allowed="a duration such as '1h', or 'forever'",
         )
     keep_ms = None if within == "forever" else duration_ms(within, "within")
-    key = None if by is None else ColumnFunction(by, "distinct")
+    key = None if by is None else ColumnFunction(by, "distinct").on_copies()
     what = "key and value" if key is None else repr(key)
     name = store or stream.program.topology.generated_name(f"distinct-{what}-of-{stream.node.meaning}")
     grouping = GroupingRule(key or _key_or_value, keeps_ungrouped=True)

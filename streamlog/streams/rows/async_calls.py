@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar, cast
 
 from streamlog.errors import IllegalStateError
 from streamlog.runtime import ThreadTask, new_lock, thread_pool
+from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
@@ -308,7 +309,8 @@ async def _awaited(call: Callable[[], Any]) -> Outcome:
     try:
         result = call()
         while needs_await(cast(type, type(result))):
-            result = [item async for item in result] if type(result) is AsyncGeneratorType else await result
+            is_generator = type(result) is AsyncGeneratorType  # it may still change what it has yielded
+            result = [copied(item) async for item in result] if is_generator else await result
     except (CancelledError, GeneratorExit):
         raise
     except BaseException as error:

@@ -12,11 +12,13 @@ Expressions follow Python's rules: a missing field or a None operand raises what
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from copy import copy
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, resolving
+from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import ComputeColumn, Value
 
@@ -167,7 +169,17 @@ Selector: TypeAlias = Function | Expression
 class ColumnFunction:
     """A function or expression that is applied to a whole column of values."""
 
-    __slots__ = ("given", "name", "may_defer", "_function", "_unchecked", "_expression", "_loops")
+    __slots__ = (
+        "given",
+        "name",
+        "may_defer",
+        "modifies",
+        "_copies",
+        "_function",
+        "_unchecked",
+        "_expression",
+        "_loops",
+    )
 
     def __init__(self, given: object, what: str) -> None:
         if isinstance(given, ColumnFunction):
@@ -189,6 +201,9 @@ class ColumnFunction:
         self.given: Any = given
         self.name = repr(given) if isinstance(given, Expression) else _name_of(given)
         self._expression = given if isinstance(given, Expression) else None
+        self.modifies = self._expression is None and not is_read_only(given)
+        """Whether it may change the values that it is applied to."""
+        self._copies = False
         self.may_defer = False
         """Whether `fill` may append awaitables. One check per column is cheaper than one per call."""
         self._function: Function = self._one if self._expression is not None else given
@@ -201,6 +216,23 @@ class ColumnFunction:
 
     def __repr__(self) -> str:
         return self.name
+
+    def on_copies(self) -> ColumnFunction:
+        """Return a variant that leaves its input unchanged, by calling the function with a copy of each value."""
+        if not self.modifies:
+            return self
+        variant = copy(self)
+        variant.modifies, variant._copies = False, True
+        return variant
+
+    def inputs(self, values: Iterable[Value]) -> Iterable[Value]:
+        """Return the arguments with which the function is called for some values."""
+        return map(copied, values) if self._copies else values
+
+    @property
+    def has_constants(self) -> bool:
+        """Whether it is an expression with constants, which all of its results may refer to."""
+        return self._expression is not None and bool(self._expression._constants)
 
     @property
     def is_pure(self) -> bool:
@@ -226,7 +258,7 @@ class ColumnFunction:
     def of(self, values: list[Value]) -> list[Value]:
         """Return the result for each value. Exceptions from the function or expression propagate."""
         if self._expression is None:
-            return list(map(self._function, values))
+            return list(map(self._function, self.inputs(values)))
         if self.is_whole:
             return values
         return self._loop(values)(values) if values else []
@@ -236,7 +268,7 @@ class ColumnFunction:
 
         After an exception, `len(results)` is the index of the failed value, and `values` resumes after it.
         """
-        results.extend(map(self._unchecked, values))
+        results.extend(map(self._unchecked, self.inputs(values)))
 
     def _one(self, value: Value) -> Value:
         return self._loop([value])([value])[0]
@@ -270,7 +302,7 @@ def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Val
 
     async def call_async(pair: tuple[bytes | None, Any]) -> Any:
         result = call(pair)
-        return [item async for item in result] if hasattr(result, "__aiter__") else await result
+        return [copied(item) async for item in result] if hasattr(result, "__aiter__") else await result
 
     function = call_async if is_async(given) else call
     function.__name__ = _name_of(given)

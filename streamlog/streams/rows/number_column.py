@@ -20,4 +20,5 @@ class NumberColumn(ColumnFunction):
         return found
 
     def fill(self, results: list[Value], values: Iterator[Value]) -> None:
-        results.extend(None if value is None else 0 + value for value in map(self._function, values))
+        numbers = map(self._function, self.inputs(values))
+        results.extend(None if value is None else 0 + value for value in numbers)

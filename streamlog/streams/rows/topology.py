@@ -115,6 +115,9 @@ class Node:
         is_by_row: bool = False,
         takes_values: bool = True,
         delay_ms: int = 0,
+        modifies: bool = False,
+        shares: bool | None = None,
+        reuses_bytes: bool = False,
     ) -> None:
         self.kind, self.parents, self.open = kind, tuple(parents), open
         self.detail = _ADDRESS.sub("", str(detail))
@@ -135,6 +138,12 @@ class Node:
         """Whether it reads the values of its rows or, unless it is a source, passes them on."""
         self.delay_ms = delay_ms
         """The longest stream time for which it holds a result back."""
+        self.modifies = modifies
+        """Whether it gives its first parent's values to a function that may change them; see `tasks/ownership.py`."""
+        self.shares = not self.passes >= ALL if shares is None else shares
+        """Whether its results can refer to its state or to each other. Rows that are only passed on do not."""
+        self.reuses_bytes = reuses_bytes
+        """Whether it relies on the values of its rows being equal to the bytes that they were read from."""
         self.has_stream_time = store is not None and store.keep_ms is not None
         """Whether stream time decides which records it accepts."""
         self.idle_ms: int | None = None

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.suggestions import Listed
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
+from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import to_ms
 from streamlog.streams.rows.formats import written_key
 from streamlog.streams.rows.windows import WindowValue
@@ -34,7 +35,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
 
     The view is thread-safe, and covers all partitions even if other processes own some of them. It is live:
     each access returns the current state. To copy a store that is being updated, use `dict(store.items())`,
-    which reads it only once.
+    which reads it only once. The values that it returns are copies, so changing them does not affect the store.
 
     A windowed store has one entry for each window of a key. Look up its keys with `windows`. If several
     partitions hold the same key, iteration yields it for each, and a lookup uses the lowest partition.
@@ -81,6 +82,11 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         Raises:
             ConfigError: The store is windowed. Use `windows` instead.
         """
+        found = self._stored(key)
+        return default if found is _MISSING else copied(found)
+
+    def _stored(self, key: object) -> Any:
+        """Return a key's value without copying it, or `_MISSING`."""
         if self._spec.windows is not None:
             raise ConfigError(
                 f"store {self._spec.name!r} has windows; use windows({key!r}) or items()",
@@ -96,12 +102,12 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                     state = store.entries.committed.get(stored)
                     if state is not None:
                         return self._results([state])[0]
-            return default
+            return _MISSING
 
         return self._read(look_up)
 
     def __contains__(self, key: object) -> bool:
-        return self.get(key, _MISSING) is not _MISSING
+        return self._stored(key) is not _MISSING
 
     def __len__(self) -> int:
         if isinstance(self._spec.windows, KeyWindows):  # these stores count entries, not windows
@@ -161,6 +167,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         return tuple(stored for stored in found if stored is not None) or (written_key(key),)
 
     def _pairs(self, start: object = None, end: object = None) -> Iterator[tuple[Any, Any]]:
+        """Yield the keys and values without copying them."""
         low = None if start is None else self._encodings(start)[0]
         high = None if end is None else self._encodings(end)[0]
         for key, value in self._read(lambda stores: sorted(self._committed(stores), key=itemgetter(0))):
@@ -222,7 +229,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
                 if (low is None or span[0] >= low) and (high is None or span[0] < high)
             ]
         )
-        return sorted(found, key=lambda window: window.start_ms)
+        return sorted(map(copied, found), key=lambda window: window.start_ms)
 
     @property
     def kept_since_ms(self) -> int:
@@ -267,7 +274,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
             ]
 
         found = self._read(lambda stores: [pair for store in stores for pair in select(store)])
-        return [key for key, _ in found], self._results([state for _, state in found])
+        return [key for key, _ in found], copied_column(self._results([state for _, state in found]))
 
     def _keys(self, store: Store) -> list[bytes]:
         if self._spec.windows is None or isinstance(self._spec.windows, KeyWindows):
@@ -300,7 +307,9 @@ class StoreItems(ItemsView[Any, Any]):
         self._cursor: Iterator[tuple[Any, Any]] | None = None
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
-        return self._cursor or self._view._pairs(self._start, self._end)
+        return self._cursor or (
+            (key, copied(value)) for key, value in self._view._pairs(self._start, self._end)
+        )
 
     def __next__(self) -> tuple[Any, Any]:
         self._cursor = iter(self)
@@ -329,7 +338,7 @@ class _StoreValues(ValuesView[Any]):
         self._view = view
 
     def __iter__(self) -> Iterator[Any]:
-        return (value for _, value in self._view._pairs())
+        return (copied(value) for _, value in self._view._pairs())
 
     def __contains__(self, value: object) -> bool:
         return value in iter(self)

@@ -123,10 +123,11 @@ def _first_node(
 ) -> Node:
     """Return the node of the first half, which runs before any repartitioning."""
     detail = ", ".join(str(part) for part in (spec.key, spec.windows) if part is not None)
+    modifies = spec.aggregates.modifies or (spec.key is not None and spec.key.modifies)
     if is_table:
         nets = (is_net and spec.aggregates.commutes) or isinstance(spec.windows, FinalWindows)
         asks = [VALUES, OLDS] if nets else [VALUES, OLDS, EACH]
-        return Node("group_by", [parent], open, detail=detail, asks=asks, passes=[EACH])
+        return Node("group_by", [parent], open, detail=detail, asks=asks, passes=[EACH], modifies=modifies)
     node = Node(
         "group_by" if spec.key is not None else "group_by_key",
         [parent],
@@ -135,6 +136,7 @@ def _first_node(
         asks=looks_at(spec.key, *spec.aggregates.columns),
         passes=[EACH],
         takes_values=spec.key is not None or bool(spec.aggregates.columns) or spec.late is not None,
+        modifies=modifies,
     )
     node.has_stream_time = isinstance(spec.windows, TimeWindows)
     return node

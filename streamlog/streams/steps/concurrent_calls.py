@@ -19,8 +19,9 @@ from typing import TYPE_CHECKING, Any
 from streamlog.errors import ConfigError
 from streamlog.runtime.clock import SystemClock
 from streamlog.streams.rows.async_calls import is_async, pending_calls, resolved
+from streamlog.streams.rows.copies import copied_column
 from streamlog.streams.rows.typedefs import Value
-from streamlog.streams.steps.evaluation import kept
+from streamlog.streams.steps.evaluation import elements_of, kept
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.batch import RowBatch
@@ -47,9 +48,11 @@ class ConcurrentCalls:
         self._is_async = is_async(function)
         self._now_us = SystemClock().monotonic_us
 
-    def computed(self, task: Task, rows: RowBatch, step: object) -> tuple[list[Value], RowBatch]:
+    def computed(
+        self, task: Task, rows: RowBatch, step: object, on_copies: bool = False
+    ) -> tuple[list[Value], RowBatch]:
         """Return the results and their rows, omitting the rows that failed and were skipped."""
-        values = rows.shown
+        values = copied_column(rows.shown) if on_copies else rows.shown
         ready, successors = _chains(rows.keys)
         finished: dict[int, tuple[Any, Exception | None]] = {}
         started_us: dict[int, int] = {}
@@ -87,7 +90,7 @@ class ConcurrentCalls:
     def _call(self, value: Value) -> Value:
         result = resolved(self._function(value))
         # A generator does its work while it is iterated, so that must also happen in the pool's thread.
-        return list(result) if self._returns_iterable else result
+        return elements_of(result) if self._returns_iterable else result
 
 
 def _chains(keys: Sequence[bytes | None]) -> tuple[list[int], dict[int, int]]:

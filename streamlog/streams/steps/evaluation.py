@@ -7,11 +7,12 @@ resumes after it, so no function is called twice for a record.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from types import CoroutineType
+from types import CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any
 
 from streamlog.streams.rows.async_calls import needs_await, resolved
 from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.typedefs import Value
 
@@ -92,6 +93,11 @@ def _fill_all(
                 task.judge(rows.order[index], error, step)
                 failed.add(index)
             results.append(None)
+
+
+def elements_of(result: Iterable[Value]) -> list[Value]:
+    """Collect what a function returned. A generator may change a value after yielding it, so that is copied."""
+    return list(map(copied, result) if type(result) is GeneratorType else result)
 
 
 def kept(results: list[list[Value]], rows: RowBatch, failed: set[int]) -> tuple[list[list[Value]], RowBatch]:

@@ -46,7 +46,7 @@ class GroupingRule(NamedTuple):
 
     Attributes:
         key: A column that computes the group from the value, or a function that returns the group of each row.
-        requires: A column that must not be None for a row to belong to any group.
+        requires: A column that must not be None for a row to belong to any group. It must not change the values.
         keeps_ungrouped: Whether the rows of a stream are passed on even if their group is None.
         keeps_windows: Whether the window at the end of a row's key is appended to its group.
     """
@@ -75,6 +75,7 @@ def regrouped(
         def of_stream(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
+            rows = task.owned(node, rows)
             groups = _groups(task, grouping, rows, node)
             values = list(zip(rows.keys, rows.shown, strict=True)) if with_keys else rows.shown
             rows = rows.with_values(values, rows.encoded if with_keys else None).with_keys(groups)
@@ -82,7 +83,9 @@ def regrouped(
                 return rows
             return rows.where([group is not None for group in groups])
 
-        return (lambda rows: _changes(task, grouping, rows, node)) if is_table else of_stream
+        return (
+            (lambda rows: _changes(task, grouping, task.owned(node, rows), node)) if is_table else of_stream
+        )
 
     def send(task: Task, topic: str) -> Operate:
         def write(rows: RowBatch) -> None:
@@ -113,6 +116,8 @@ def regrouped(
         asks=[VALUES, OLDS] if is_table else [VALUES],
         passes=[EACH],
         is_by_row=not is_table,
+        modifies=isinstance(grouping.key, ColumnFunction) and grouping.key.modifies,
+        reuses_bytes=with_keys and format.is_named,
     )
     last = program.add(node)
     if name is not None:

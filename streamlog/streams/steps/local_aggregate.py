@@ -205,6 +205,7 @@ class LocalAggregate:
         """
         if has_none(rows.shown):
             rows = rows.where([value is not None for value in rows.shown])
+        rows = self._task.owned(self._node, rows)
         wanted, column = [*self._arguments, *others], self._spec.key
         if column is None:
             results, rows = all_computed(self._task, wanted, rows, self._node) if wanted else ([], rows)

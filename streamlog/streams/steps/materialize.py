@@ -55,7 +55,15 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
         return operate
 
     node = Node(
-        kind, [parent], open, detail=repr(spec.name), asks=[VALUES], passes=[EACH], store=spec, is_table=True
+        kind,
+        [parent],
+        open,
+        detail=repr(spec.name),
+        asks=[VALUES],
+        passes=[EACH],
+        store=spec,
+        is_table=True,
+        reuses_bytes=is_encoded,
     )
     return node
 

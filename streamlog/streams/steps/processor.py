@@ -23,6 +23,7 @@ from streamlog.record import NO_OFFSET, Headers, Record
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.classes import field_names
+from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.expressions import ColumnFunction, col
 from streamlog.streams.rows.formats import Format, written_key
 from streamlog.streams.rows.signatures import check_signature
@@ -49,7 +50,9 @@ def _outputs(
     if result is None:
         return []
     if isinstance(result, (list, GeneratorType)):
-        return [row for output in result for row in _outputs(output, key, timestamp, position, headers)]
+        # A generator may change a value after yielding it.
+        outputs = result if isinstance(result, list) else map(copied, result)
+        return [row for output in outputs for row in _outputs(output, key, timestamp, position, headers)]
     if isinstance(result, Record):
         key = None if result.key is None else written_key(result.key)
         # A copy of a consumed record that has no headers has had them removed.
@@ -95,6 +98,7 @@ class _Processor:
             self._function,
             self._key_format.decode_one,
         )
+        rows = task.owned(self._node, rows)
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
         try:
@@ -149,6 +153,7 @@ def process(stream: AnyStream, function: Callable[..., Value], store: str | None
             asks=[VALUES, EACH],
             passes=[EACH],
             store=None if store is None else _state_spec(program, store),
+            modifies=not is_read_only(function),
         )
     )
     return program.stream(
@@ -333,7 +338,8 @@ def batches(
 
     def open(task: Task) -> Operate:
         def operate(rows: RowBatch) -> RowBatch:
-            result = resolved(function(Batch(rows, stream.key_format, task)))
+            given = _with_own_columns(task.owned(node, rows)) if node.modifies else rows
+            result = resolved(function(Batch(given, stream.key_format, task)))
             if isinstance(result, Mapping):
                 columns = [_as_list(column) for column in result.values()]
                 result = [dict(zip(result, row, strict=True)) for row in zip(*columns, strict=True)]
@@ -360,10 +366,18 @@ def batches(
             asks=[VALUES],
             passes=[EACH],
             is_by_row=is_by_row,
+            modifies=not is_read_only(function),
         )
     )
     format = None if value is None else program.format(value, "value")
     return program.stream(node, stream.key_format, format, stream.is_moved)
+
+
+def _with_own_columns(rows: RowBatch) -> RowBatch:
+    """Return the rows with new lists as their columns, which a function may sort or assign to."""
+    return RowBatch(
+        lambda: list(rows.keys), list(rows.shown), None, lambda: list(rows.timestamps), lambda: rows.order
+    )
 
 
 def _as_list(column: Value) -> list[Value]:

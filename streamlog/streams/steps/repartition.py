@@ -54,6 +54,7 @@ def moved(stream: AnyStream, partitions: int | None = None, name: str | None = N
         partitions=partitions,
     )
     node.asks = frozenset() if is_named else frozenset({VALUES})
+    node.reuses_bytes = is_named
     program.add(node)
     return program.stream(node, stream.key_format, stream.value_format)
 

@@ -75,7 +75,7 @@ def schema_sink(
     def open(task: Task) -> Operate:
         def write_each(rows: RowBatch) -> None:
             assert chosen is not None
-            topics, rows = computed(task, chosen, rows, node)
+            topics, rows = computed(task, chosen, task.owned(node, rows), node)
             for name in dict.fromkeys(topics):
                 if name is not None:
                     write(task, str(name), rows.where([topic == name for topic in topics]))
@@ -89,6 +89,7 @@ def schema_sink(
         detail=repr(topic) if chosen is None else chosen,
         asks=[VALUES] if converts or chosen is not None else [],
         is_by_row=True,
+        modifies=chosen is not None and chosen.modifies,
     )
     return node
 

@@ -45,7 +45,7 @@ def sink(parent: Node, topic: str | Selector, format: Format | None, converts: b
 
         def write_each(rows: RowBatch) -> None:
             assert chosen is not None
-            topics, rows = computed(task, chosen, rows, node)
+            topics, rows = computed(task, chosen, task.owned(node, rows), node)
             for name in dict.fromkeys(topics):
                 if name is None:
                     continue
@@ -64,6 +64,7 @@ def sink(parent: Node, topic: str | Selector, format: Format | None, converts: b
         detail=repr(topic) if chosen is None else chosen,
         asks=[VALUES] if converts or chosen is not None else [],
         is_by_row=True,
+        modifies=chosen is not None and chosen.modifies,
     )
     return node
 

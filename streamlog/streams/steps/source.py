@@ -33,6 +33,7 @@ def source(
         format=format,
         is_by_row=True,
         takes_values=timestamp is not None,
+        shares=False,
     )
     if timestamp is not None or max_ahead_ms is not None:
         node.time_rule = TimeRule(format, timestamp, max_ahead_ms)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from streamlog._native import speedups
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import RowBatch, joined
+from streamlog.streams.rows.copies import copied_rows
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.rows.formats import Bytes
 from streamlog.streams.rows.topology import (
@@ -31,6 +32,7 @@ from streamlog.streams.rows.typedefs import AnyStore
 from streamlog.streams.rows.windows import TimeWindows
 from streamlog.streams.tasks.intake import BatchOrigin, TakenRecords
 from streamlog.streams.tasks.key_window_store import KeyWindowStore
+from streamlog.streams.tasks.ownership import Ownership
 from streamlog.streams.tasks.reorder_buffer import with_sort_times
 from streamlog.streams.tasks.store import ChangelogRecords, Store, joined_changes
 from streamlog.streams.tasks.stream_time import StreamTime
@@ -142,6 +144,7 @@ class Task:
             if node.store is not None and node.has_stream_time and timing.lineages[node].has_watermark:
                 self.track_time(node.store.name, self.store(node.store), node)
         self._plan_chunks()
+        self.ownership = Ownership(plan, self._runs_before)
         self._moves = [
             (numbers[move.parents[0]], self._writer(move, topic)) for move, topic in plan.sends.items()
         ]
@@ -225,6 +228,16 @@ class Task:
             if parent in by_row
         } | {numbers[move.parents[0]] for move in plan.sends if numbers[move.parents[0]] in by_row}
         """The steps whose chunks must be concatenated for a later step."""
+
+    def _runs_before(self, one: Node, other: Node) -> bool:
+        """Return whether a step gets each row before another one does, with and without chunks."""
+        phases = [self._first, self._by_row, self._gatherers, range(len(self._steps))]
+        early, late = self._numbers[one], self._numbers[other]
+        return early < late and early in next(phase for phase in phases if early in phase or late in phase)
+
+    def owned(self, node: Node, rows: RowBatch) -> RowBatch:
+        """Return the input of a step in a form that its functions may change."""
+        return copied_rows(rows) if node in self.ownership.copying else rows
 
     def __repr__(self) -> str:
         return f"<Task {self.plan.number}_{self.partition}>"

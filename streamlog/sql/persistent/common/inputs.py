@@ -28,6 +28,7 @@ from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExp
 from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.processor import batches
 
@@ -204,12 +205,14 @@ def key_converter(keys: KeyLayout, to: KeyLayout) -> Callable[[Record], tuple[by
     """Return a step that converts record keys to another format."""
     convert = lru_cache(_CONVERTED_KEYS_MAX)(lambda key: keys.converted([key], to)[0])
 
+    @read_only
     def convert_key(record: Any) -> Any:
         return convert(record.key), record.value
 
     return convert_key
 
 
+@read_only
 class RowDecoder:
     """A `streams` step that decodes records to rows."""
 
@@ -293,6 +296,7 @@ def _position(batch: Batch, index: int) -> provenance.Position:
 def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:
     """Return a step that re-encodes record keys in the PLAIN format, so that they match computed keys."""
 
+    @read_only
     def under_plain_key(record: Any) -> Any:
         (key,) = plain([record.key], type, is_binary)
         return None if key is None else (stored(key, type, "PLAIN"), record.value)

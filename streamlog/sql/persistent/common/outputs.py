@@ -20,6 +20,7 @@ from streamlog.sql.persistent.common.inputs import key_converter
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.typedefs import AnyStream
 
 if TYPE_CHECKING:
@@ -90,6 +91,7 @@ def _with_event_time(results: AnyStream, target: Declaration, event_time: EventT
     source = TopicSource(results.program.cluster.consumer, target.topic, 0, "", target.layout())
     rule = source.time_rule(event_time)
 
+    @read_only
     def read_times(batch: Batch) -> list[Any]:
         offsets = range(len(batch))
         part = Columns(
@@ -98,6 +100,7 @@ def _with_event_time(results: AnyStream, target: Declaration, event_time: EventT
         times, errors = rule.extract(part, 0)
         return [(errors.get(index), times[index], value) for index, value in enumerate(batch.records)]
 
+    @read_only
     def set_time(record: Any) -> Any:
         error, time_ms, value = record.value
         if error is not None:

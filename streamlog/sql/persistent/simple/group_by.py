@@ -19,6 +19,7 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions
 from streamlog.sql.persistent.common.windows import windows_of
 from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.typedefs import AggregateState, AnyTable, StreamOrTable
 from streamlog.streams.steps.aggregation import add_aggregation
@@ -86,6 +87,7 @@ class GroupBy:
 
     # -- states to results -----------------------------------------------------------------------------------
 
+    @read_only
     def results(self, batch: Batch) -> list[bytes | None]:
         """Convert a batch of states to serialized result rows. None is a tombstone."""
         plan, states = self._plan, batch.records

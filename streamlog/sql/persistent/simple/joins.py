@@ -33,6 +33,7 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowS
 from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.streams.app import Streams
+from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.topology import plain_name
 from streamlog.streams.steps.joins.foreign_key_join import join_foreign
 from streamlog.streams.steps.joins.table_join import join_tables
@@ -363,4 +364,4 @@ def _joiner(left: RowSchema, right: RowSchema, made: RowSchema, text: str) -> An
     )
     joiner = eval(source, {"Row": made.type})
     joiner.__name__ = text
-    return joiner
+    return read_only(joiner)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from copy import copy
 from typing import Any
 
 from streamlog.errors import ConfigError
@@ -23,6 +24,8 @@ class Aggregate:
     """The contents of a partial: 0 for numbers, 1 for one value, 2 for a list of values."""
     commutes = False
     """Whether the result is the same for any order of the values and retractions, apart from rounding."""
+    modifies = False
+    """Whether `join` and `remove` may change the values in a partial."""
     of_nothing: Any = None
     """The result for a group in which only other aggregates have had values."""
 
@@ -105,6 +108,12 @@ class Aggregate:
     def with_members(self, is_table: bool) -> Aggregate:
         """Return the variant to use in a store that can hold each value of a group as a separate entry."""
         return self
+
+    def on_copies(self) -> Aggregate:
+        """Return a variant that changes neither the values of its rows nor those in its partials."""
+        variant = copy(self)
+        variant.argument = None if self.argument is None else self.argument.on_copies()
+        return variant
 
     @property
     def can_retract(self) -> bool:

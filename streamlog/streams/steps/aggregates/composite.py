@@ -73,12 +73,14 @@ class Aggregates:
         is_table: bool = False,
         allows_members: bool = False,
         emits_states: bool = False,
+        has_overlaps: bool = False,
     ) -> None:
         """Check the aggregates, or raise ConfigError.
 
         `format` is that of the input values. `is_table` tells whether rows can be retracted, and
         `allows_members` whether the store can hold the members of groups. With `emits_states`, the output
-        values are the states themselves, from which the caller computes `result_columns`.
+        values are the states themselves, from which the caller computes `result_columns`. `has_overlaps`
+        tells whether a row can be added to several windows.
 
         Whole values of a declared type keep that type, except in `collect` and in a named `first` or `last`,
         whose results hold dicts.
@@ -87,6 +89,11 @@ class Aggregates:
         if allows_members:
             single = None if single is None else single.with_members(is_table)
             named = {name: part.with_members(is_table) for name, part in named.items()}
+        if (
+            has_overlaps or sum(part.argument is not None for part in named.values()) > 1
+        ):  # they share each value
+            single = None if single is None else single.on_copies()
+            named = {name: part.on_copies() for name, part in named.items()}
         self._one, self._emits_states = single, emits_states
         self._names = tuple(named)
         self.parts: Final = (single,) if single is not None else tuple(named.values())
@@ -97,6 +104,10 @@ class Aggregates:
         """Whether partials and states are those of one aggregate instead of rows."""
         self.columns: Final = [part.argument for part in self.parts if part.argument is not None]
         """The arguments to compute for each row, in the order in which `gathered` takes them."""
+        self.modifies: Final = any(part.modifies for part in self.parts) or any(
+            column.modifies for column in self.columns
+        )
+        """Whether the values of the rows may be changed."""
         self.is_plain: Final = single is not None and type(single).result is Aggregate.result
         """Whether the state is also the result."""
         self.is_ordered: Final = any(part.holds and not isinstance(part, _Min) for part in self.parts)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
 from decimal import Decimal
 from functools import reduce as fold
@@ -224,6 +224,7 @@ class _Reduce(Aggregate):
 
     name = "reduce"
     holds = 2
+    modifies = True
 
     def __init__(
         self,
@@ -242,6 +243,14 @@ class _Reduce(Aggregate):
     def __repr__(self) -> str:
         return self._description
 
+    def on_copies(self) -> Aggregate:
+        variant = super().on_copies()
+        variant.modifies = False
+        return variant
+
+    def _values(self, partial: list[Value]) -> Iterable[Value]:
+        return partial if self.modifies else map(copied, partial)
+
     def gather(self, values: list[Value]) -> list[Value]:
         return values
 
@@ -250,7 +259,7 @@ class _Reduce(Aggregate):
             state, partial = partial[0], partial[1:]
         elif state is None:
             state = self._initial()  # type: ignore[misc]
-        return self._checked(fold(self._add, partial, copied(state)))
+        return self._checked(fold(self._add, self._values(partial), copied(state)))
 
     def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
         return self._checked((self._merge or self._add)(copied(state), copied(later)))
@@ -262,7 +271,7 @@ class _Reduce(Aggregate):
     def remove(self, state: AggregateState, partial: list[Value]) -> AggregateState:
         if self._subtract is None:
             return super().remove(state, partial)
-        return self._checked(fold(self._subtract, partial, copied(state)))
+        return self._checked(fold(self._subtract, self._values(partial), copied(state)))
 
     def _checked(self, state: AggregateState) -> AggregateState:
         if state is None:

@@ -35,7 +35,7 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.joins.as_of import AsOf
-from streamlog.streams.steps.joins.table_join import SIDES, Joiner, checked_joiner
+from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_joiner
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.tasks.task import OutputRecords
 
@@ -61,8 +61,8 @@ def join_foreign(
 
     `word` is the method's name, and `store` is the prefix for the names of the join's stores and topics.
     """
-    joiner, foreign_key, right = checked_joiner(function, word), ColumnFunction(on, "on"), materialized(right)
-    program = left.program
+    joiner, foreign_key = checked_joiner(function, word), ColumnFunction(on, "on").on_copies()
+    program, right = left.program, materialized(right)
     format = (left.value_format or program.format(UNNAMED, "value")).exact
     output_format = program.format(value or UNNAMED, "value")
     result_format = output_format.exact
@@ -88,7 +88,7 @@ def join_foreign(
         lambda task: SubscriptionJoin(
             task, match, AsOf(right, task, with_timestamps=True), joiner, SIDES[word][1], format
         ),
-        detail=getattr(joiner, "__name__", joiner),
+        detail=joiner,
         asks=[VALUES, OLDS, EACH],
         store=spec("subscriptions"),
         meets=True,
@@ -162,7 +162,7 @@ class SubscriptionJoin:
     """
 
     def __init__(
-        self, task: Task, node: Node, right: AsOf, joiner: Joiner, needs_right: bool, format: Format
+        self, task: Task, node: Node, right: AsOf, joiner: ValueJoiner, needs_right: bool, format: Format
     ) -> None:
         assert node.store is not None
         self._task, self._node, self._right, self._joiner = task, node, right, joiner

@@ -20,7 +20,7 @@ from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
-from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner, joined
+from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store import Store
 
@@ -127,6 +127,7 @@ def join_global(
         def operate(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
+            rows = task.owned(node, rows)
             keys: list[Any] = rows.keys
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)
@@ -135,12 +136,21 @@ def join_global(
             if needs_table and has_none(others):
                 rows = rows.where([other is not None for other in others])
                 others = [other for other in others if other is not None]
-            return joined(task, joiner, rows, others, node)
+            return joiner.applied(task, rows, others, node, owns_rows=True)
 
         return operate
 
     node = program.add(
-        Node(word, [stream.node], open, detail=f"all of {table.topic!r}", asks=[VALUES], passes=[EACH])
+        Node(
+            word,
+            [stream.node],
+            open,
+            detail=f"all of {table.topic!r}",
+            asks=[VALUES],
+            passes=[EACH],
+            modifies=joiner.modifies or (chosen is not None and chosen.modifies),
+            shares=not joiner.modifies,
+        )
     )
     format = None if value is None else program.format(value, "value")
     return program.stream(node, stream.key_format, format, stream.is_moved)

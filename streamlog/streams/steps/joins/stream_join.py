@@ -345,6 +345,7 @@ def add_join(
         meets=True,
         ticks=True,
         delay_ms=delay_ms,
+        shares=not joiner.modifies,
     )
     node.has_stream_time = any(side.lifetime.is_limited for side in sides)
     return program.add(node)
@@ -365,7 +366,7 @@ def join_streams(
     where: object,
 ) -> AnyStream:
     """Add a `join`, `left_join` or `outer_join` of two streams to the topology, as `word` specifies."""
-    joiner = ValueJoiner(checked_joiner(function, word))
+    joiner = checked_joiner(function, word)
     condition = checked_condition(where)
     span_ms = _span_ms(word, within, before, after)
     grace_ms = 0 if grace is None else duration_ms(grace, "grace")

@@ -26,6 +26,7 @@ from streamlog.errors import ConfigError
 from streamlog.record import Headers
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.batch import RowBatch, has_none
+from streamlog.streams.rows.copies import copied, is_read_only, read_only
 from streamlog.streams.rows.expressions import Expression
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
@@ -47,15 +48,16 @@ SIDES: Final = {"join": (True, True), "left_join": (True, False), "outer_join": 
 """For each kind of join, whether a result requires a left value and whether it requires a right value."""
 
 
+@read_only
 def pair(left: Value, right: Value) -> tuple[Value, Value]:
     """Return both values. This is the default joiner."""
     return left, right
 
 
-def checked_joiner(function: object, word: str) -> Joiner:
+def checked_joiner(function: object, word: str) -> ValueJoiner:
     """Return the joiner for a user's argument. Raises ConfigError unless it is a function of two values."""
     if function is None:
-        return pair
+        return ValueJoiner(pair)
     if isinstance(function, (Expression, str)) or not callable(function):
         by = function if isinstance(function, Expression) else "col.field"
         raise ConfigError(
@@ -67,43 +69,56 @@ def checked_joiner(function: object, word: str) -> Joiner:
             allowed="a function of two values",
         )
     check_signature(function, word, ["left", "right"])
-    joiner: Joiner = blocking(function)
-    return joiner
+    return ValueJoiner(blocking(function))
 
 
 class ValueJoiner:
-    """A function of a left and a right value that is applied to whole columns of pairs."""
+    """A function of a left and a right value that is applied to whole columns of pairs.
+
+    A value can be in a store and in many pairs, so a function that may change its arguments gets copies.
+    """
 
     def __init__(
         self, function: Joiner, loop: Callable[[list[Value], list[Value]], list[Value]] | None = None
     ) -> None:
         """Wrap a function. `loop` does the same for two columns, faster, and is safe to evaluate twice."""
         self._function, self._loop = function, loop
+        self.modifies = loop is None and not is_read_only(function)
 
     def __repr__(self) -> str:
         return str(getattr(self._function, "__name__", self._function))
 
+    def __call__(self, left: Value, right: Value) -> Value:
+        return self._function(copied(left), copied(right)) if self.modifies else self._function(left, right)
+
     def of(self, lefts: list[Value], rights: list[Value]) -> list[Value]:
         """Return the result for each pair. Exceptions propagate."""
-        return list(map(self._function, lefts, rights)) if self._loop is None else self._loop(lefts, rights)
+        return list(map(self, lefts, rights)) if self._loop is None else self._loop(lefts, rights)
 
     def results(
-        self, task: Task, rows: RowBatch, others: list[Value], step: object
+        self, task: Task, rows: RowBatch, others: list[Value], step: object, owns_rows: bool = False
     ) -> tuple[list[Value], set[int]]:
-        """Return the result for each row and its right value, and the indexes of those that were skipped."""
+        """Return the result for each row and its right value, and the indexes of those that were skipped.
+
+        If `owns_rows` is true, the function may change the values of the rows.
+        """
         failed: set[int] = set()
         if self._loop is not None:
             with suppress(Exception):  # the loop below finds the pair that failed
                 return self._loop(rows.shown, others), failed
+        lefts = map(copied, rows.shown) if self.modifies and not owns_rows else rows.shown
+        rights = map(copied, others) if self.modifies else others
 
         def fill(results: list[Any], pairs: Iterator[Any]) -> None:
             results.extend(starmap(self._function, pairs))
 
-        return filled(task, fill, zip(rows.shown, others, strict=True), rows, step, failed), failed
+        return filled(task, fill, zip(lefts, rights, strict=True), rows, step, failed), failed
 
-    def applied(self, task: Task, rows: RowBatch, others: list[Value], step: object) -> RowBatch:
+    def applied(
+        self, task: Task, rows: RowBatch, others: list[Value], step: object, owns_rows: bool = False
+    ) -> RowBatch:
         """Return the rows with each value replaced by its result, except the skipped ones."""
-        results, failed = self.results(task, rows, others, step)
+        results, failed = self.results(task, rows, others, step, owns_rows)
         (results,), rows = kept([results], rows, failed)
         return rows.with_values(results)
 
@@ -122,11 +137,6 @@ def checked_condition(where: object) -> ValueJoiner | None:
         )
     check_signature(where, "where", ["left", "right"])
     return ValueJoiner(blocking(where))
-
-
-def joined(task: Task, joiner: Joiner, rows: RowBatch, others: list[Value], step: object) -> RowBatch:
-    """Return the rows with each value replaced by `joiner(value, other)`, except the skipped ones."""
-    return ValueJoiner(joiner).applied(task, rows, others, step)
 
 
 def join_table(
@@ -156,7 +166,7 @@ def join_table(
             if needs_table and has_none(others):
                 matched = [other is not None for other in others]
                 rows, others = rows.where(matched), [other for other in others if other is not None]
-            return joiner.applied(task, rows, others, node)
+            return joiner.applied(task, task.owned(node, rows), others, node, owns_rows=True)
 
         return operate
 
@@ -170,6 +180,8 @@ def join_table(
             passes=[EACH],
             meets=True,
             is_by_row=True,
+            modifies=joiner.modifies,
+            shares=not joiner.modifies,
         )
     )
     format = None if value is None else program.format(value, "value")
@@ -203,7 +215,7 @@ class TableJoin:
         self,
         task: Task,
         node: Node,
-        joiner: Joiner,
+        joiner: ValueJoiner,
         needs: tuple[bool, bool],
         tables: tuple[AsOf, AsOf],
         never_matches: KeyTest | None,
@@ -310,7 +322,7 @@ def join_tables(
             word,
             [left.node, right.node],
             open,
-            detail=getattr(joiner, "__name__", joiner),
+            detail=joiner,
             asks=[VALUES, OLDS, EACH],
             meets=True,
             is_table=True,
