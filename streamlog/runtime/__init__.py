@@ -182,8 +182,8 @@ def interrupts_lock_holder() -> bool:
     return bool(_starting) and _is_starting()
 
 
-def call_in_thread(runtime: Runtime, call: Callable[[], object]) -> None:
-    """Run a `close` call in a new thread, because the current one must not block. Log any error."""
+def call_in_thread(runtime: Runtime, call: Callable[[], object]) -> Task:
+    """Run a `close` call in a new thread, because the current one must not block, and return it. Log any error."""
 
     def run() -> None:
         try:
@@ -191,7 +191,7 @@ def call_in_thread(runtime: Runtime, call: Callable[[], object]) -> None:
         except StreamlogError as error:
             Logger().log(ERROR, "close() from a finalizer or signal handler failed: %s", error)
 
-    runtime.spawn("streamlog-closer", run)
+    return runtime.spawn("streamlog-closer", run)
 
 
 class ThreadWaiter:

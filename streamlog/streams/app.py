@@ -83,7 +83,8 @@ class Streams(SuggestsNames):
         Args:
             cluster: An open cluster, or a URL for `streamlog.connect`: a directory, `":memory:"` or
                 `"kafka://host:9092"`. A cluster that is opened from a URL is available as `app.cluster`, and
-                stays open until you close it or the process exits.
+                stays open until you close it or the process exits. A `":memory:"` cluster is also closed
+                once nothing refers to it, to the application or to a view of its stores.
             name: The name of the application. It identifies the application's state and committed offsets.
                 Processes that use the same name share the work.
             exactly_once: Whether to commit output, state and offsets in one transaction. If false,

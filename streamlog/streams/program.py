@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from streamlog.backends.connecting import connect
 from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.private import open_private
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
 from streamlog.runtime import Runtime, ThreadedRuntime
@@ -129,7 +130,7 @@ class Program:
         if self._cluster is None:
             with self._opening:
                 if self._cluster is None:
-                    self._cluster = connect(MEMORY)
+                    self._cluster = open_private(lambda: connect(MEMORY))
         return self._cluster
 
     @property

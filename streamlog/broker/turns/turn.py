@@ -260,7 +260,8 @@ class RequestHandler:
                 runner.outbox.append(self.advance)  # after its turn, that handler checks only its own inbox
             return  # turns do not nest, so the request waits for the next one
         if (journal := self.environment.journal) is not None and journal.is_held():
-            return call_in_thread(self.runtime, self.advance)
+            call_in_thread(self.runtime, self.advance)
+            return
         lock, busy, turns = self._lock, self.busy, 0
         while self.inbox or self.unfinished is not None:
             try:  # no loop inside: CPython treats some backward jumps as outside the enclosing `try`
