@@ -234,11 +234,11 @@ class Streams(SuggestsNames):
         if is_shared and identity in self._sources:
             return self._sources[identity]
         program = self.program
-        format = program.format(value, "value")
+        format, key_format = program.format(value, "value"), program.format(key, "key")
         column = None if timestamp is None else ColumnFunction(timestamp, "timestamp")
         max_ahead_ms = None if max_ahead is None else duration_ms(max_ahead, "max_ahead")
-        node = program.add(source(topic, format, column, max_ahead_ms))
-        stream = program.stream(node, program.format(key, "key"), format)
+        node = program.add(source(topic, format, key_format, column, max_ahead_ms))
+        stream = program.stream(node, key_format, format)
         if is_shared:
             self._sources[identity] = stream
         return stream
@@ -292,7 +292,7 @@ class Streams(SuggestsNames):
         program = self.program
         format, key_format = program.format(value, "value"), program.format(key, "key")
         spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
-        read = program.add(source(topic, format, None))
+        read = program.add(source(topic, format, key_format, None))
         return program.table(program.add(kept(read, spec, "table")), key_format, format)
 
     def global_table(

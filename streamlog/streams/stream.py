@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, Ty
 from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, merged
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
@@ -201,9 +202,12 @@ class Stream(SuggestsNames, Generic[K, V]):
             A stream of the same values with the new keys.
         """
         stream = self._column_step(
-            "rekey", key, lambda rows, results: rows.with_keys(written_keys(results)), with_key=with_key
+            "rekey",
+            key,
+            lambda rows, results: rows.with_keys(written_keys(results)),
+            with_key=with_key,
+            key_format=self.program.key_format(format),
         )
-        stream.key_format = self.program.key_format(format)
         stream.is_moved = True
         return stream
 
@@ -215,6 +219,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         value: object = None,
         concurrency: int = 1,
         with_key: bool = False,
+        key_format: Format | None = None,
     ) -> Stream[Any, Any]:
         column = ColumnFunction(
             of_key_and_value(given, kind, self.key_format.decode_one) if with_key else given, kind
@@ -245,6 +250,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             return operate
 
         keeps = kind in ("filter", "peek", "rekey")
+        format = None if value is None else self.program.format(value, "value")
         node = self.program.add(
             Node(
                 kind,
@@ -256,12 +262,11 @@ class Stream(SuggestsNames, Generic[K, V]):
                 is_by_row=True,
                 modifies=column.modifies,
                 shares=kind == "flat_map" or (kind == "map" and column.has_constants),
+                arguments=described(key=key_format, value=format, with_key=with_key),
             )
         )
-        format = (
-            self.value_format if keeps else None if value is None else self.program.format(value, "value")
-        )
-        return self.program.stream(node, self.key_format, format, self.is_moved)
+        format = self.value_format if keeps else format
+        return self.program.stream(node, key_format or self.key_format, format, self.is_moved)
 
     # -- custom steps, branches and joins --------------------------------------------------------------------
 
@@ -373,6 +378,7 @@ class Stream(SuggestsNames, Generic[K, V]):
                 [self.node],
                 open,
                 detail=list(branches),
+                arguments=described(conditions=columns),
                 asks=looks_at(*columns),
                 passes=ALL,
                 is_by_row=True,

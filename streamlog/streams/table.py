@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, over
 from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format
@@ -148,6 +149,7 @@ class Table(SuggestsNames, Generic[K, V]):
                 is_table=True,
                 modifies=column.modifies,
                 shares=column.has_constants,
+                arguments=described(value=format if kind == "map" else None, with_key=with_key),
             )
         )
         return self.program.table(node, self.key_format, format, self.windows)

@@ -204,7 +204,7 @@ def _top(
     if windows is not None:
         lifetime = Lifetime(lambda groups, _: [split_key(group)[1] + windows.keep_ms for group in groups])
     table = program.table(
-        top(rows, ranking, f"{name}-rows", repr(arguments), lifetime), key_format, None, windows
+        top(rows, ranking, f"{name}-rows", repr(arguments), lifetime, key_format), key_format, None, windows
     )
     return kept_as(table, name) if is_named else table
 

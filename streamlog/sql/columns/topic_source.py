@@ -47,6 +47,7 @@ from streamlog.sql.formats.value_formats import JsonValues, LineValues, Report, 
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
 from streamlog.sql.typedefs import Block, Column, RowStruct
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
 from streamlog.streams.rows.topology import SourceNode
@@ -494,6 +495,7 @@ class TopicSource:
         stream: Stream[Any, Any] = app.stream(self.name, timestamp=col[event_time.column.lower()])
         assert isinstance(stream.node, SourceNode)
         stream.node.time_rule = self.time_rule(event_time)
+        stream.node.arguments = described(key=stream.key_format, timestamp_format=event_time.pattern)
         return stream
 
     def time_rule(self, event_time: EventTime) -> ColumnTimeRule:

@@ -230,6 +230,15 @@ class ColumnFunction:
         return map(copied, values) if self._copies else values
 
     @property
+    def stable_name(self) -> str:
+        """The name with the elements of sets sorted, because their order differs between processes."""
+        name = self.name
+        for constant in () if self._expression is None else self._expression._constants:
+            if isinstance(constant, (set, frozenset)):
+                name = name.replace(repr(constant), f"{{{', '.join(sorted(map(repr, constant)))}}}")
+        return name
+
+    @property
     def has_constants(self) -> bool:
         """Whether it is an expression with constants, which all of its results may refer to."""
         return self._expression is not None and bool(self._expression._constants)

@@ -118,9 +118,12 @@ class Node:
         modifies: bool = False,
         shares: bool | None = None,
         reuses_bytes: bool = False,
+        arguments: str = "",
     ) -> None:
         self.kind, self.parents, self.open = kind, tuple(parents), open
         self.detail = _ADDRESS.sub("", str(detail))
+        self.arguments = _ADDRESS.sub("", arguments)
+        """The arguments that affect its results or state and that `detail` leaves out, except for functions."""
         self.asks, self.passes = frozenset(asks), frozenset(passes)
         self.store = store
         self.topic = topic

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -87,6 +88,7 @@ def add_aggregation(
             passes=[EACH],
             store=spec.store,
             is_table=True,
+            arguments=", ".join(filter(None, [aggregates.arguments, described(counter=counter)])),
         )
     )
     return program.table(last, key_format, aggregates.state_format, windows, aggregates.results)
@@ -124,10 +126,25 @@ def _first_node(
     """Return the node of the first half, which runs before any repartitioning."""
     detail = ", ".join(str(part) for part in (spec.key, spec.windows) if part is not None)
     modifies = spec.aggregates.modifies or (spec.key is not None and spec.key.modifies)
+    arguments = described(
+        key=None if spec.key is None else spec.store.key_format,
+        keep_ms=spec.store.keep_ms,
+        late=spec.late,
+        start=spec.start,
+    )
     if is_table:
         nets = (is_net and spec.aggregates.commutes) or isinstance(spec.windows, FinalWindows)
         asks = [VALUES, OLDS] if nets else [VALUES, OLDS, EACH]
-        return Node("group_by", [parent], open, detail=detail, asks=asks, passes=[EACH], modifies=modifies)
+        return Node(
+            "group_by",
+            [parent],
+            open,
+            detail=detail,
+            asks=asks,
+            passes=[EACH],
+            modifies=modifies,
+            arguments=arguments,
+        )
     node = Node(
         "group_by" if spec.key is not None else "group_by_key",
         [parent],
@@ -137,6 +154,7 @@ def _first_node(
         passes=[EACH],
         takes_values=spec.key is not None or bool(spec.aggregates.columns) or spec.late is not None,
         modifies=modifies,
+        arguments=arguments,
     )
     node.has_stream_time = isinstance(spec.windows, TimeWindows)
     return node

@@ -6,9 +6,10 @@ needs no second encoding. Indexes are derived from the store, and are rebuilt wh
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none, running_max
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
@@ -157,13 +158,18 @@ def add_step(
     *,
     store: str,
     detail: object,
-    lifetimes: Iterable[Lifetime],
+    lifetimes: Sequence[Lifetime],
     is_table: bool,
     key_format: Format | None = None,
     delay_ms: int = 0,
+    **arguments: object,
 ) -> Node:
-    """Add the node of a `KeyedStep`. `key_format` is given if the store has the keys of the step's table."""
+    """Add the node of a `KeyedStep`.
+
+    `key_format` is given if the store has the keys of the step's table. `arguments` are for `Node.arguments`.
+    """
     program, has_time = inputs[0].program, delay_ms > 0 or any(lifetime.is_limited for lifetime in lifetimes)
+    keep_ms = [lifetime.keep_ms for lifetime in lifetimes] if has_time else None
     raw = program.format("bytes", "value")
     node: Node = Node(
         kind,
@@ -177,6 +183,7 @@ def add_step(
         ticks=has_time,
         meets=len(inputs) > 1,
         delay_ms=delay_ms,
+        arguments=described(store=store, keep_ms=keep_ms, delay_ms=delay_ms or None, **arguments),
     )
     node.has_stream_time = has_time
     return program.add(node)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.formats import UNNAMED
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
@@ -64,6 +65,7 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
         store=spec,
         is_table=True,
         reuses_bytes=is_encoded,
+        arguments=described(value=spec.format),
     )
     return node
 

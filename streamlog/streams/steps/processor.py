@@ -20,6 +20,7 @@ from streamlog.client.producing.checks import check_headers
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.record import NO_OFFSET, Headers, Record
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.classes import field_names
@@ -144,6 +145,7 @@ def process(stream: AnyStream, function: Callable[..., Value], store: str | None
         check_signature(function, "process", ["record", "state"])
         stream = settled(stream)
     program, key_format = stream.program, stream.key_format
+    format = None if value is None else program.format(value, "value")
     node: Node = program.add(
         Node(
             PROCESS,
@@ -153,12 +155,11 @@ def process(stream: AnyStream, function: Callable[..., Value], store: str | None
             asks=[VALUES, EACH],
             passes=[EACH],
             store=None if store is None else _state_spec(program, store),
+            arguments=described(store=store, value=format),
             modifies=not is_read_only(function),
         )
     )
-    return program.stream(
-        node, key_format, None if value is None else program.format(value, "value"), is_moved=True
-    )
+    return program.stream(node, key_format, format, is_moved=True)
 
 
 class Timer:
@@ -268,6 +269,7 @@ def every(
             ticks=True,
             passes=[],
             store=spec,
+            arguments=described(store=store, time=time),
         )
     )
     return program.stream(node, program.format("str", "key"), None, is_moved=True)
@@ -335,6 +337,7 @@ def batches(
         is_by_row: Whether the function may get a batch in any number of chunks.
     """
     program = stream.program
+    format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
         def operate(rows: RowBatch) -> RowBatch:
@@ -366,10 +369,10 @@ def batches(
             asks=[VALUES],
             passes=[EACH],
             is_by_row=is_by_row,
+            arguments=described(value=format),
             modifies=not is_read_only(function),
         )
     )
-    format = None if value is None else program.format(value, "value")
     return program.stream(node, stream.key_format, format, stream.is_moved)
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import written_format
 from streamlog.streams.rows.topology import THEN, VALUES, Node, Operate, RepartitionNode
@@ -54,7 +55,7 @@ def moved(stream: AnyStream, partitions: int | None = None, name: str | None = N
         partitions=partitions,
     )
     node.asks = frozenset() if is_named else frozenset({VALUES})
-    node.reuses_bytes = is_named
+    node.reuses_bytes, node.arguments = is_named, described(partitions=partitions)
     program.add(node)
     return program.stream(node, stream.key_format, stream.value_format)
 

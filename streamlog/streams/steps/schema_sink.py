@@ -10,6 +10,7 @@ import msgspec
 
 from streamlog.errors import SerializationError
 from streamlog.schemas import frames
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import Bytes, Format, written_format
@@ -90,6 +91,7 @@ def schema_sink(
         asks=[VALUES] if converts or chosen is not None else [],
         is_by_row=True,
         modifies=chosen is not None and chosen.modifies,
+        arguments=described(key=written_key, value=format if converts else None),
     )
     return node
 

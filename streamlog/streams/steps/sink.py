@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, cast
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import Bytes, Format, written_format
@@ -65,6 +66,7 @@ def sink(parent: Node, topic: str | Selector, format: Format | None, converts: b
         asks=[VALUES] if converts or chosen is not None else [],
         is_by_row=True,
         modifies=chosen is not None and chosen.modifies,
+        arguments=described(value=format if converts else None),
     )
     return node
 

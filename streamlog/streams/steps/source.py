@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.rows.expressions import ColumnFunction
@@ -16,7 +17,11 @@ if TYPE_CHECKING:
 
 
 def source(
-    topic: str, format: Format, timestamp: ColumnFunction | None, max_ahead_ms: int | None = None
+    topic: str,
+    format: Format,
+    key_format: Format,
+    timestamp: ColumnFunction | None,
+    max_ahead_ms: int | None = None,
 ) -> Node:
     """Create the step that reads a topic."""
 
@@ -34,6 +39,7 @@ def source(
         is_by_row=True,
         takes_values=timestamp is not None,
         shares=False,
+        arguments=described(key=key_format, max_ahead_ms=max_ahead_ms),
     )
     if timestamp is not None or max_ahead_ms is not None:
         node.time_rule = TimeRule(format, timestamp, max_ahead_ms)

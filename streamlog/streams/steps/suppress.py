@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import Value
@@ -77,6 +78,7 @@ def final(
         is_table=True,
         ticks=True,
         delay_ms=max(1, delay_ms),
+        arguments=described(idle_ms=idle_ms, at_end=at_end),
     )
     node.idle_ms = idle_ms
     return program.add(node)

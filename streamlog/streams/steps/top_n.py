@@ -198,7 +198,7 @@ def top(
         store: The name of the store.
         detail: The description of the ranking, which is part of the store's signature.
         lifetime: How long the state of a group is kept.
-        key_format: For a stream, the format of the groups. It makes the store readable with `results_of`.
+        key_format: The format of the groups. For a stream, it makes the store readable with `results_of`.
         grace_ms: For a stream, emit each group only once, with a timestamp this much before its deadline.
     """
 
@@ -215,8 +215,10 @@ def top(
         detail=detail,
         lifetimes=[lifetime],
         is_table=grace_ms is None,
-        key_format=key_format,
+        key_format=None if rows.is_table else key_format,
         delay_ms=0 if grace_ms is None else grace_ms + 1,
+        key=key_format,
+        prefers_later=ranking.prefers_later,
     )
 
 

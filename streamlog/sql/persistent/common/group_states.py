@@ -25,6 +25,7 @@ from streamlog.sql.persistent.catalogue.keys import KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.typedefs import Block, Column, SqlValue
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Aggregates, count
@@ -87,6 +88,8 @@ class GroupStates:
         )
         self._stored = {f"group {number}": f"group{number or ''}" for number in stored}
         parts = {f"a{number}": self._aggregate(*fold) for number, fold in enumerate(folds)}
+        for part, fold in zip(parts.values(), self._folds, strict=True):
+            part.arguments = described(constants=list(fold.constants))
         parts |= {self._stored[f"group {number}"]: _GroupValue(value) for number, value in stored.items()}
         counts = [number for number, fold in enumerate(self._folds) if fold.about is COUNT_ROWS]
         self.counter = counts[0] if counts else len(parts)

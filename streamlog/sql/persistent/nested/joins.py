@@ -20,6 +20,7 @@ from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow,
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.stored_rows import RowFormat, key_of, lifetime_of, row_loop
 from streamlog.sql.typedefs import RowStruct
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.topology import Node
 from streamlog.streams.steps.group_rows import GroupInput
 from streamlog.streams.steps.joins.changelog_join import join_changes
@@ -106,6 +107,11 @@ def _join_streams(
         detail,
         program.key_format(None),
         max(0, delay_ms),
+        described(
+            store=step.name,
+            keep_ms=[side.lifetime.keep_ms for side in sides],
+            late_ms=[side.late_ms for side in sides],
+        ),
     )
 
 

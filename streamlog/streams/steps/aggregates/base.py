@@ -26,6 +26,8 @@ class Aggregate:
     """Whether the result is the same for any order of the values and retractions, apart from rounding."""
     modifies = False
     """Whether `join` and `remove` may change the values in a partial."""
+    arguments = ""
+    """The arguments that its `repr` leaves out, as in `Node.arguments`."""
     of_nothing: Any = None
     """The result for a group in which only other aggregates have had values."""
 

@@ -150,6 +150,14 @@ class Aggregates:
             return repr(self._one)
         return ", ".join(f"{name}={part}" for name, part in zip(self._names, self.parts, strict=True))
 
+    @property
+    def arguments(self) -> str:
+        """The arguments that `repr` leaves out, as in `Node.arguments`."""
+        if self._one is not None:
+            return self._one.arguments
+        named = zip(self._names, self.parts, strict=True)
+        return ", ".join(f"{name}=({part.arguments})" for name, part in named if part.arguments)
+
     # -- partials ---------------------------------------------------------------------------------------------
 
     def gathered(self, groups: list[int], count: int, columns: Sequence[Sequence[Value]]) -> Columns:

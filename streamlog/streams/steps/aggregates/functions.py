@@ -12,6 +12,7 @@ from uuid import UUID
 import msgspec
 
 from streamlog.errors import ConfigError
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.expressions import Selector, col
@@ -206,7 +207,7 @@ class _Collect(Aggregate):
 
     def __init__(self, argument: Selector | None = None, limit: int | None = None) -> None:
         super().__init__(argument)
-        self._limit = limit
+        self._limit, self.arguments = limit, described(limit=limit)
 
     def gather(self, values: list[Value]) -> list[Value]:
         return values
@@ -237,6 +238,7 @@ class _Reduce(Aggregate):
         super().__init__(argument)
         check_signature(add, self.name, ["state", "value"])
         self._description = f"{self.name}({getattr(add, '__name__', add)})"
+        self.arguments = described(of=self.argument)
         self._add, self._subtract = blocking(add), blocking(subtract)
         self._initial, self._merge = blocking(initial), blocking(merge)
 

@@ -129,6 +129,7 @@ class OfMembers(Aggregate):
     def __init__(self, of: Aggregate) -> None:
         """Replace `of`, and take its name and argument, so that the store's signature stays the same."""
         self.name, self.argument, self.of_nothing = of.name, of.argument, of.of_nothing
+        self.arguments = of.arguments
 
     @property
     def can_retract(self) -> bool:

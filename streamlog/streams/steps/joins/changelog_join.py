@@ -131,4 +131,5 @@ def join_changes(
         detail=detail,
         lifetimes=[side.lifetime for side in inputs],
         is_table=True,
+        late_ms=[side.late_ms for side in inputs],
     )

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import UNNAMED, Bytes, Format, written_key
@@ -92,6 +93,7 @@ def join_foreign(
         asks=[VALUES, OLDS, EACH],
         store=spec("subscriptions"),
         meets=True,
+        arguments=described(value=output_format),
     )
     responses = _repartition(program.add(match), f"{name}-back", result_format)
     resolve = Node(

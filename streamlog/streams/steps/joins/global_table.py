@@ -14,6 +14,7 @@ from streamlog.client.cluster.latest import LatestRecords, at_offsets
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.columns import FIELDS, Columns
 from streamlog.record import TopicPartition
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import written_keys
@@ -120,6 +121,7 @@ def join_global(
     needs_table = SIDES[word][1]
     chosen = None if key is None else ColumnFunction(key, "key")
     program = stream.program
+    format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
         entries = task.globals[table.topic].entries
@@ -150,7 +152,7 @@ def join_global(
             passes=[EACH],
             modifies=joiner.modifies or (chosen is not None and chosen.modifies),
             shares=not joiner.modifies,
+            arguments=described(key=chosen, table_value=table.spec.format, value=format),
         )
     )
-    format = None if value is None else program.format(value, "value")
     return program.stream(node, stream.key_format, format, stream.is_moved)

@@ -29,6 +29,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.record import Headers
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none, joined
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
@@ -318,6 +319,7 @@ def add_join(
     detail: str,
     key_format: Format,
     delay_ms: int,
+    arguments: str,
 ) -> Node:
     """Add the node of a stream-stream join. `delay_ms` is how long it can hold an unmatched record back."""
     keep_ms = max(map(_keep_ms, sides))
@@ -346,6 +348,7 @@ def add_join(
         ticks=True,
         delay_ms=delay_ms,
         shares=not joiner.modifies,
+        arguments=arguments,
     )
     node.has_stream_time = any(side.lifetime.is_limited for side in sides)
     return program.add(node)
@@ -388,18 +391,20 @@ def join_streams(
     text = "{} before to {} after".format(
         *("any time" if bound_ms == FOREVER else format_duration(bound_ms) for bound_ms in span_ms)
     )
+    format = None if value is None else program.format(value, "value")
+    name = store or _default_name(left, word, right)
     node = add_join(
         program,
         word,
         sides,
         joiner,
         condition,
-        store or _default_name(left, word, right),
+        name,
         f"{joiner}, {text}" + ("" if condition is None else f", where {condition}"),
         left.key_format,
         0 if all(SIDES[word]) else max(span_ms) + grace_ms + 1,
+        described(store=name, grace_ms=grace_ms, value=format),
     )
-    format = None if value is None else program.format(value, "value")
     return program.stream(node, left.key_format, format)
 
 

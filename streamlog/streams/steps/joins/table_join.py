@@ -24,6 +24,7 @@ import msgspec
 
 from streamlog.errors import ConfigError
 from streamlog.record import Headers
+from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.copies import copied, is_read_only, read_only
@@ -151,6 +152,7 @@ def join_table(
     needs_table = SIDES[word][1]
     stream, table = settled(stream), materialized(table)
     program = stream.program
+    format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
         as_of = AsOf(table, task)
@@ -180,11 +182,11 @@ def join_table(
             passes=[EACH],
             meets=True,
             is_by_row=True,
+            arguments=described(value=format),
             modifies=joiner.modifies,
             shares=not joiner.modifies,
         )
     )
-    format = None if value is None else program.format(value, "value")
     return program.stream(node, stream.key_format, format)
 
 
@@ -312,6 +314,7 @@ def join_tables(
     joiner = checked_joiner(function, word)
     left, right = materialized(left), materialized(right)
     program = left.program
+    format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
         tables = AsOf(left, task, with_timestamps=True), AsOf(right, task, with_timestamps=True)
@@ -326,7 +329,7 @@ def join_tables(
             asks=[VALUES, OLDS, EACH],
             meets=True,
             is_table=True,
+            arguments=described(value=format),
         )
     )
-    format = None if value is None else program.format(value, "value")
     return program.table(node, left.key_format, format)

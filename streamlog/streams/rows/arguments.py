@@ -1,0 +1,25 @@
+"""Describe the arguments of a step for `Node.arguments`, in the same way in every process."""
+
+from __future__ import annotations
+
+from streamlog.streams.rows.expressions import ColumnFunction
+from streamlog.streams.rows.formats import Format
+
+
+def described(**arguments: object) -> str:
+    """Return `name=value` for each argument, leaving out those that are None, False or an empty list."""
+    return ", ".join(
+        f"{name}={_text(value)}"
+        for name, value in arguments.items()
+        if value is not None and value is not False and value != []
+    )
+
+
+def _text(value: object) -> str:
+    if isinstance(value, Format):
+        return value.name
+    if isinstance(value, ColumnFunction):
+        return value.stable_name
+    if isinstance(value, (list, tuple)):
+        return f"[{', '.join(map(_text, value))}]"
+    return repr(value)
