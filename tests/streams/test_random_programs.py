@@ -2,18 +2,22 @@
 
 Each program has a chain of stateless steps, an optional join and an optional aggregation. The interpreter
 processes one record at a time and never evicts state.
+
+The second kind of program uses one stream in several branches, with functions that change their arguments.
 """
 
 from __future__ import annotations
 
 from collections import Counter
+from copy import deepcopy
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import streamlog
-from streamlog.streams import Streams, session, tumbling
+from streamlog.streams import Streams, aggregate_with, col, max_, session, sum_, tumbling
 from streamlog.testing.topology import TopologyDriver
+from tests.streams.driving import WAYS, drive, last_values
 
 STEPS = {
     "filter": (lambda value: value % 3 != 0, lambda key, value, keep: [(key, value)] if keep(value) else []),
@@ -161,3 +165,137 @@ def test_random_program_matches_the_naive_interpreter(records, steps, join, aggr
     else:
         latest = dict(written)
         assert {key: value for key, value in latest.items() if value is not None} == naive.result()
+
+
+# ---------------------------------------------------------------- programs that use a stream several times
+
+NAME_REPARTITION_TOPICS = True
+"""Whether each `rekey` gets its own repartition topic by name. The generated names of two branches can be equal."""
+
+
+def bump(value):
+    value["n"] += 1
+    value["path"].append(value["n"])
+    return value
+
+
+def bump_both(left, right):
+    return {"n": bump(left)["n"] * 100 + (bump(right)["n"] if right else 0), "path": left["path"]}
+
+
+def add_bumped(total, value):
+    return total + sum(bump(value)["path"])
+
+
+BRANCH_STEPS = {
+    "map": ("map", bump),
+    "flat_map": ("flat_map", lambda value: [bump(value)] * (value["n"] % 3)),
+    "filter": ("filter", lambda value: value["n"] % 4 != 0),
+    "process": ("process", lambda record: [bump(record.value)] * 2),
+    "rekey by 2": ("rekey", lambda value: "xz"[value["n"] % 2]),
+    "rekey by 3": ("rekey", lambda value: "wxz"[value["n"] % 3]),
+}
+ENDINGS = ("records", "aggregate", "lookup", "stream self-join", "table self-join", "foreign-key self-join")
+
+
+def build_branch(stream, table, name, steps, ending):
+    """Add a branch that writes to the topic `name`. Return its stream before the ending."""
+    for step in steps:
+        kind, function = BRANCH_STEPS[step]
+        stream = getattr(stream, kind)(function)
+    if stream.is_moved and NAME_REPARTITION_TOPICS:
+        stream = stream.repartition(name=f"{name}-input")
+    if ending == "records":
+        result = stream
+    elif ending == "aggregate":
+        result = stream.group_by_key().aggregate(name, aggregate_with(int, add_bumped))
+    elif ending == "lookup":
+        result = stream.left_join(table, bump_both)
+    elif ending == "stream self-join":
+        result = stream.join(stream, bump_both, within="forever", store=name)
+    else:
+        # The highest value of a key does not depend on the order in which partitions are processed.
+        rows = stream.group_by_key().aggregate(name, max_(col.n)).map(lambda n: {"n": n, "path": []})
+        on = BRANCH_STEPS["rekey by 3"][1] if "foreign" in ending else None
+        result = (
+            rows.left_join(rows, bump_both, on=on).group_by(col.n % 2).aggregate(f"{name}-sums", sum_(col.n))
+        )
+    result.to(name)
+    return stream
+
+
+def naive_steps(rows, steps):
+    """Apply steps to (key, value) pairs. Every function gets its own copy of a value."""
+    for step in steps:
+        kind, function = BRANCH_STEPS[step]
+        if kind == "filter":
+            rows = [(key, value) for key, value in rows if function(value)]
+        elif kind == "rekey":
+            rows = [(function(value), value) for _, value in rows]
+        elif kind == "flat_map":
+            rows = [(key, one) for key, value in rows for one in function(deepcopy(value))]
+        else:
+            rows = [(key, bump(deepcopy(value))) for key, value in rows] * (2 if kind == "process" else 1)
+    return rows
+
+
+def naive_ending(rows, table, ending):
+    """Return the records of a branch as a list, or the nonzero rows of its table as a dict."""
+
+    def joined(left, right):
+        return bump_both(deepcopy(left), deepcopy(right))
+
+    if ending == "records":
+        return rows
+    if ending == "lookup":
+        return [(key, joined(value, table.get(key))) for key, value in rows]
+    if ending == "stream self-join":
+        return [(key, joined(left, right)) for key, left in rows for other, right in rows if key == other]
+    sums = Counter()
+    if ending == "aggregate":
+        for key, value in rows:
+            sums[key] = add_bumped(sums[key], deepcopy(value))
+        return sums
+    highest = {key: {"n": n, "path": []} for n, key in sorted((value["n"], key) for key, value in rows)}
+    for key, row in highest.items():
+        n = joined(row, highest.get("wxz"[row["n"] % 3] if "foreign" in ending else key))["n"]
+        sums[str(n % 2)] += n
+    return sums
+
+
+@settings(max_examples=60)
+@given(
+    records=st.lists(st.tuples(st.sampled_from("wxz"), st.integers(1, 9)), min_size=1, max_size=8),
+    branches=st.lists(
+        st.tuples(
+            st.integers(0, 2),
+            st.lists(st.sampled_from(sorted(BRANCH_STEPS)), max_size=2),
+            st.sampled_from(ENDINGS),
+        ),
+        min_size=2,
+        max_size=3,
+    ),
+    way=st.sampled_from(WAYS),
+    partitions=st.sampled_from([2, 3, 1]),
+)
+def test_random_branches_match_the_naive_interpreter(records, branches, way, partitions):
+    """Each branch starts at the source, or continues the stream of an earlier branch."""
+
+    def build(app):
+        streams, table = [app.stream("a", key="str", value="json")], app.table("t", value="json")
+        for number, (start, steps, ending) in enumerate(branches):
+            streams.append(build_branch(streams[start % len(streams)], table, f"out{number}", steps, ending))
+        return [f"out{number}" for number in range(len(branches))]
+
+    table = {"x": {"n": 5, "path": []}, "z": {"n": 7, "path": []}}
+    inputs = [[(key, {"n": n, "path": []}) for key, n in records]]
+    script = [("t", row, key, 0) for key, row in table.items()]
+    script += [("a", value, key, time) for time, (key, value) in enumerate(inputs[0], 1)]
+    found = drive(build, script, way, {"a": partitions, "t": partitions})
+    for (start, steps, ending), written in zip(branches, found.values(), strict=True):
+        inputs.append(naive_steps(inputs[start % len(inputs)], steps))
+        expected = naive_ending(inputs[-1], table, ending)
+        if isinstance(expected, dict):
+            assert {key: total for key, total in last_values(written).items() if total} == expected
+        else:
+            assert Counter(map(repr, written)) == Counter(map(repr, expected))
