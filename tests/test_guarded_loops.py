@@ -93,7 +93,7 @@ class Handlers:
             index = self.index[self.steps[at].argval]  # the next clause
 
     def _behind(self, index: int, among: frozenset[int]) -> list[Handler]:
-        while self.steps[index].opname != "RERAISE":
+        while self.steps[index].opname not in ("RERAISE", "END_ASYNC_FOR"):
             index += 1
         return self.met_at(self.steps[index].offset, among)
 

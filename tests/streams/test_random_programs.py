@@ -169,9 +169,6 @@ def test_random_program_matches_the_naive_interpreter(records, steps, join, aggr
 
 # ---------------------------------------------------------------- programs that use a stream several times
 
-NAME_REPARTITION_TOPICS = True
-"""Whether each `rekey` gets its own repartition topic by name. The generated names of two branches can be equal."""
-
 
 def bump(value):
     value["n"] += 1
@@ -203,8 +200,6 @@ def build_branch(stream, table, name, steps, ending):
     for step in steps:
         kind, function = BRANCH_STEPS[step]
         stream = getattr(stream, kind)(function)
-    if stream.is_moved and NAME_REPARTITION_TOPICS:
-        stream = stream.repartition(name=f"{name}-input")
     if ending == "records":
         result = stream
     elif ending == "aggregate":

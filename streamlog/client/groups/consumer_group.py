@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.handling import GroupRun
     from streamlog.client.groups.worker import Run
-    from streamlog.runtime.clock import Clock
 
 Position = str | int | Mapping[TopicPartition, int]
 SINK_PREFIX: Final = "connect-"
@@ -388,12 +387,6 @@ def stoppable(run: Run) -> Iterator[None]:
         run.group._runs.pop(run, None)
 
 
-def committed_reader(group: ConsumerGroup) -> Consumer:
-    """Create a read_committed consumer that is not a member of the group."""
-    options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
-    return group._make_consumer(ConsumerConfig.from_options(options, None))
-
-
 def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | None) -> DeadLetters | None:
     """Create a run's dead-letter topic, if it has one, and record its outputs for `Cluster.flow`.
 
@@ -419,11 +412,6 @@ def check_letters_unread(
             value=dead_letters,
             allowed="a topic that the group does not read",
         )
-
-
-def clock_of(group: ConsumerGroup) -> Clock:
-    """Return the clock of the group's cluster."""
-    return group._backend.runtime.clock
 
 
 def committed_with_metadata(

@@ -23,10 +23,10 @@ from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.client.groups.consumer_group import ConsumerGroup, clock_of, committed_reader
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import committed_among, record_for
 from streamlog.client.recording import HandlerRecorder
+from streamlog.config import ConsumerConfig
 from streamlog.errors import (
     CommitFailedError,
     ConfigError,
@@ -41,6 +41,7 @@ from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.letters import DeadLetters
+    from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import ErrorPolicy
 
 POLL_SECONDS: Final = 0.25
@@ -78,7 +79,7 @@ class Run:
                 value=handler,
                 allowed="a callable (record)",
             )
-        group_id, clock = group.group_id, clock_of(group)
+        group_id, clock = group.group_id, group._backend.runtime.clock
         self.group, self.group_id, self.clock, self.handler, self.policy = (
             group,
             group_id,
@@ -336,7 +337,8 @@ class Worker:
 
         def check() -> dict[tuple[str, int, int], bool]:
             copies = [record for record in records if record_for(self.group_id, record) not in (None, record)]
-            with committed_reader(self._run.group) as reader:
+            options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
+            with self._run.group._make_consumer(ConsumerConfig.from_options(options, None)) as reader:
                 return committed_among(reader, copies)
 
         place = copy.topic, copy.partition, copy.offset

@@ -95,8 +95,6 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
 class Node:
     """One step of a program."""
 
-    arguments = ""
-
     def __init__(
         self,
         kind: str,

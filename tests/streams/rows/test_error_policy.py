@@ -144,7 +144,9 @@ def test_dead_letters_can_be_sent_again():
             assert [letter.value for letter in letters] == [b"ms=2"] * times
             about = dict(letters[-1].headers)
             assert letters[-1].key == b"ann" and letters[-1].timestamp == 2 and about["trace"] == b"2"
-            assert about["__streams.errors.topic"] == b"clicks" and len(letters[-1].headers) == 8
+            assert about["__streams.errors.topic"] == b"clicks"
+            earlier = [name for name in about if name.startswith("__streamlog.earlier.__streams.errors.")]
+            assert len(earlier) == 7 * (times - 1) and len(letters[-1].headers) == 8 + len(earlier)
             with cluster.producer() as producer:
                 letter = letters[-1]
                 producer.send(
