@@ -67,6 +67,7 @@ nav:
       - Transactions and exactly-once: transactions.md
       - Testing, Testcontainers and fault injection: testing.md
       - Durability, fsync and backups: durability.md
+      - Erasing data: erasing-data.md
       - Multiple processes: processes.md
       - asyncio: asyncio.md
       - Streams, windows and event time: streams.md

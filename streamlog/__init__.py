@@ -50,6 +50,7 @@ if _TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
     from streamlog.columns import Columns
     from streamlog.connectors.mirror.mirror_run import mirror
+    from streamlog.maintenance.vacuum import vacuum
     from streamlog.streams import (
         Stream,
         Streams,
@@ -114,6 +115,7 @@ __all__ = [
     "sliding",
     "sum_",
     "tumbling",
+    "vacuum",
 ]
 
 
@@ -130,6 +132,7 @@ _LAZY_IMPORTS = {
     "connect": "streamlog.backends.connecting",
     "mirror": "streamlog.connectors.mirror.mirror_run",
     "serde": "streamlog.client",
+    "vacuum": "streamlog.maintenance.vacuum",
     **dict.fromkeys(
         (
             *("Stream", "Streams", "Table", "aggregate_with", "average", "col", "collect", "count", "first"),

@@ -15,7 +15,8 @@ enum { ALONE_COMMITS_MIN = 8 };
 
 #define ATTRIBUTES(X) \
     X(lock) X(descriptor) X(syncs_commits) X(entry_bytes_max) X(is_regular) X(is_synced) X(position) X(sequence) \
-    X(free_end) X(commits_left) X(last_writer) X(writer_streak) X(sync_errno) X(name) X(is_listed) X(is_pinned)
+    X(free_end) X(commits_left) X(last_writer) X(writer_streak) X(sync_errno) X(steady_number) X(name) \
+    X(is_listed) X(is_pinned)
 #define DECLARE_ATTRIBUTE(name) static Attribute name##_of = {#name, NULL, NULL, 0};
 ATTRIBUTES(DECLARE_ATTRIBUTE)
 
@@ -66,12 +67,13 @@ static unsigned char *put_change(unsigned char *to, PyObject *change) {
 }
 
 /* Serialize a `journal_format.JournalEntry` as a frame, and return its size, or 0 on failure. */
-static size_t put_entry(unsigned char *frame, int64_t sequence, PyObject *name, PyObject *const *changes, Py_ssize_t count) {
+static size_t put_entry(unsigned char *frame, PyObject *journal, PyObject *name, PyObject *const *changes, Py_ssize_t count) {
+    int64_t sequence = number(journal, &sequence_of), steady = number(journal, &steady_number_of);
     Py_ssize_t name_size;
     const char *text = name == NULL ? NULL : PyUnicode_AsUTF8AndSize(name, &name_size);
     if (text == NULL || name_size > NAME_BYTES_MAX) return 0;
     unsigned char *body = frame + FRAME_BYTES, *to = body;
-    *to++ = 0x93; /* an array of three */
+    *to++ = 0x95; /* an array of five */
     *to++ = 0xcf; /* uint 64 */
     to = put_big_endian(to, (uint64_t)sequence, 8);
     *to++ = (unsigned char)(0xa0 | name_size); /* a short string */
@@ -79,6 +81,10 @@ static size_t put_entry(unsigned char *frame, int64_t sequence, PyObject *name, 
     *to++ = (unsigned char)(count < 16 ? 0x90 | count : 0xdc); /* a short array, or array 16 */
     if (count >= 16) to = put_big_endian(to, (uint64_t)count, 2);
     for (Py_ssize_t index = 0; index < count; index++) to = put_change(to, changes[index]);
+    *to++ = is_true(journal, &is_synced_of) ? 0xc3 : 0xc2;
+    int power = steady <= UINT8_MAX ? 0 : steady <= UINT16_MAX ? 1 : steady <= UINT32_MAX ? 2 : 3;
+    if (steady > INT8_MAX) *to++ = (unsigned char)(0xcc + power); /* uint 8 to 64 */
+    to = put_big_endian(to, (uint64_t)steady, 1 << power);
     int64_t crc = crc32c(body, (size_t)(to - body));
     if (crc < 0) return 0;
     put_big_endian(put_big_endian(frame, (uint64_t)(to - body), 4), (uint64_t)crc, 4);
@@ -123,7 +129,7 @@ static int append(PyObject *journal, PyObject *store, PyObject *const *changes, 
         return 0;
     unsigned char *frame = PyMem_Malloc((size_t)capacity);
     if (frame == NULL) return 0;
-    size_t used = put_entry(frame, number(journal, &sequence_of), borrow_attribute(store, &name_of), changes, count);
+    size_t used = put_entry(frame, journal, borrow_attribute(store, &name_of), changes, count);
     int is_appended = used && write_frame(journal, frame, used, syncs);
     PyMem_Free(frame);
     return is_appended;

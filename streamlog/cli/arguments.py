@@ -44,6 +44,9 @@ COMMANDS: Final = {
     "verify": "commands.verify",
     "dump": "commands.dump",
     "backup": "commands.backup",
+    "restore": "commands.maintenance",
+    "vacuum": "commands.maintenance",
+    "repair": "commands.maintenance",
     "mirror": "commands.mirror",
     "connect": "commands.connect",
 }
@@ -180,7 +183,7 @@ def _modules_for(words: Sequence[str]) -> list[str]:
     if module is None or any(
         word.startswith("-") and word.partition("=")[0] not in _SHARED for word in words[:at]
     ):
-        return list(COMMANDS.values())
+        return list(dict.fromkeys(COMMANDS.values()))
     return [module]
 
 

@@ -26,7 +26,7 @@ READ_ONLY_COMMANDS: Final = (
     "(as the source)"
 )
 _CORRUPTION_ADVICE: Final = (
-    "Run `streamlog verify` to list all corruption, or restore the directory from a `streamlog backup` copy"
+    "Run `streamlog verify` to list all corruption, or `streamlog restore` to return to a backup"
 )
 
 
@@ -66,7 +66,7 @@ def explain(error: BaseException) -> tuple[int, str]:
         case CommandError():
             return error.exit_code, str(error)
         case errors.ClusterLockedError():
-            return LOCKED, _locked(error)
+            return LOCKED, str(error) if "operation" in error.facts else _locked(error)
         case errors.ConfigError():
             return USAGE, str(error)
         case errors.NotAStreamlogDirectoryError() | errors.NetworkFileSystemError():
@@ -81,7 +81,7 @@ def explain(error: BaseException) -> tuple[int, str]:
         case errors.CorruptRecordError() if "next_offset" in error.facts:
             return FAILED, _corrupt(error)
         case errors.CorruptStoreError() | errors.CorruptRecordError():
-            return FAILED, f"{error}. {_CORRUPTION_ADVICE}"
+            return FAILED, str(error) if "`streamlog " in str(error) else f"{error}. {_CORRUPTION_ADVICE}"
         case errors.UnknownTopicOrPartitionError():
             return FAILED, f"{error}. Run `streamlog topics list` to see the existing topics"
         case errors.TopicAlreadyExistsError() if "existing" in error.facts:

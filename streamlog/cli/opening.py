@@ -166,7 +166,7 @@ def _is_only_writer(cluster: Any) -> bool:
 
 
 def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:
-    _reject_url(arguments.dir, "--dir")
+    reject_url(arguments.dir, "--dir")
     # None means as many as the directory has, or 1 if it is new.
     brokers = getattr(arguments, "brokers", None)
     replicas = getattr(arguments, "replication_factor", None) or 1
@@ -201,7 +201,7 @@ def require_directory(path: str, argument_name: str = "--dir") -> None:
         raise CommandError(
             f"':memory:' exists only within one process; specify a directory with {argument_name}"
         )
-    _reject_url(path, argument_name)
+    reject_url(path, argument_name)
     location = Path(path)
     if not location.exists():
         raise CommandError(
@@ -214,7 +214,7 @@ def require_directory(path: str, argument_name: str = "--dir") -> None:
         )
 
 
-def _reject_url(path: str, argument_name: str) -> None:
+def reject_url(path: str, argument_name: str) -> None:
     if is_url(path):
         raise UsageError(
             f"{argument_name} must be a directory, not {path}, because this command needs the stored files or "

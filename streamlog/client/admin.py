@@ -64,6 +64,9 @@ class Admin(Protocol):
 
     def clean(self) -> CleanerReport: ...
 
+    def compact(self, topic: str) -> CleanerReport:
+        """Compact a topic up to its end."""
+
     def backup(self, path: Path) -> None: ...
 
     # -- topics ----------------------------------------------------------------------------------------------

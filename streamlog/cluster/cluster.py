@@ -141,6 +141,8 @@ class BrokerCluster:
             self.config = self.config_of(None)
             self.metadata.configure(self.config)
             self.brokers = [self.new_broker(*opened) for opened in open_stores(self).items()]
+            if self.journal is not None:
+                self.journal.mark_unclosed(self.metadata.environment.last_transaction_id())
             self._peers: Peers | None = None
             self.watch_lock = self.runtime.turn_lock()
             self.set_running_brokers(self.brokers)

@@ -41,6 +41,7 @@ from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Pending, Tick
 from streamlog.broker.turns.retries import RETRY_MS, is_transient
 from streamlog.errors import (
     CorruptStoreError,
+    PolicyViolationError,
     ReplicaNotAvailableError,
     StreamlogError,
     UnknownTopicOrPartitionError,
@@ -116,6 +117,27 @@ class Housekeeping:
         self._expire()
         self.save_folds()
         return self._run_exclusively(force=True)
+
+    def compact(self, topic: str) -> CleanerReport:
+        """Compact every running replica of a topic up to its last stable offset, however recent that is.
+
+        Raises PolicyViolationError if the topic is not compacted, or the errors of `run_now`.
+        """
+        self._cluster.check_usable()
+        if not self._cluster.topic_config(topic).compacts:
+            raise PolicyViolationError(
+                f"cannot compact topic {topic!r}: its cleanup.policy does not include 'compact'", topic=topic
+            )
+        return self._exclusively(lambda: self._compact_to_end(topic))
+
+    def _compact_to_end(self, topic: str) -> CleanerReport:
+        changes = [
+            self._compact(broker, broker.partition(topic, number), force=True, to_end=True)
+            for number, image in enumerate(self._cluster.topic(topic).partitions)
+            for broker in self._cluster.brokers
+            if broker.id in image.replicas and not broker.paused
+        ]
+        return CleanerReport(0, sum(change is not None for change in changes), -sum(filter(None, changes)))
 
     def save_folds(self) -> int:
         """Save the metadata and coordinator checkpoints that are due, and return how many were written."""
@@ -340,13 +362,13 @@ class Housekeeping:
         broker.call(RaiseLogStart(partition, start, view.truncation_count), INTERNAL_WAIT_MS)
         return True
 
-    def _compact(self, broker: Broker, partition: Partition, force: bool) -> int | None:
+    def _compact(self, broker: Broker, partition: Partition, force: bool, to_end: bool = False) -> int | None:
         """Compact a partition if it is dirty enough. Return its size change in bytes, or None if skipped.
 
         This takes several passes if the dirty keys do not all fit in the key map.
         """
         truncations = partition.truncations
-        work = self._due_compaction(broker, partition, force)
+        work = self._due_compaction(broker, partition, force, to_end)
         if work is None:
             return None
         from streamlog.storage import cleaner
@@ -373,7 +395,9 @@ class Housekeeping:
                 work, first_dirty_offset=checkpoint.first_dirty_offset, producers=_tails(partition)
             )
 
-    def _due_compaction(self, broker: Broker, partition: Partition, force: bool) -> CompactionWork | None:
+    def _due_compaction(
+        self, broker: Broker, partition: Partition, force: bool, to_end: bool
+    ) -> CompactionWork | None:
         """Return the compaction work for a partition, or None if it is not dirty enough."""
         view, config = partition.view, partition.config
         if view is None:
@@ -395,6 +419,8 @@ class Housekeeping:
                 now_ms,
                 config.min_compaction_lag_ms,
             )
+            if to_end:
+                end_offset = max(end_offset, view.last_stable_offset)
             aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, end_offset)
             dirtiness = cleaner.measure_dirty(
                 snapshot,

@@ -1,8 +1,7 @@
 """Consistent backups of an LMDB environment that is in use, where `cp` would give an inconsistent copy.
 
-A backup is compacted, so it has no free pages. LMDB's plain copy is not offered because it waits for the
-writer, which deadlocks if the writer is the same thread. A system liblmdb (py-lmdb built with
-LMDB_FORCE_SYSTEM) can copy only the latest commit. With such a build, a snapshot is copied key by key.
+A backup is written key by key, in order. It therefore has no free pages, its pages are full, and it holds nothing
+that was deleted.
 """
 
 from __future__ import annotations
@@ -10,10 +9,10 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import StorageError, StreamlogTimeoutError
-from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, FILE_MODE, sync_directory, sync_file
+from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, sync_directory
 
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment, Snapshot
@@ -66,48 +65,31 @@ def _renew(environments: Sequence[Environment], snapshots: list[Snapshot]) -> bo
 
 
 def copy_into(
-    engine: Any,
-    path: str | os.PathLike[str],
-    data_file: str,
-    snapshot: Snapshot | None = None,
-    open_store: Callable[..., Environment] | None = None,
+    snapshot: Snapshot, path: str | os.PathLike[str], open_store: Callable[..., Environment]
 ) -> None:
-    """Copy an `lmdb.Environment`, or a snapshot of it, into a new or empty directory.
+    """Copy a snapshot into a new or empty directory, which `open_store` opens as an environment.
 
-    On failure, the partial copy is removed. Pass `Environment.open` as `open_store` if LMDB cannot copy a
-    snapshot itself.
+    On failure, the partial copy is removed.
     """
     path = Path(path)
     created = not path.exists()
     path.mkdir(mode=DIRECTORY_MODE, parents=True, exist_ok=True)
     if any(path.iterdir()):
         raise StorageError(f"cannot back up into {path}: it is not empty", path=str(path))
-    file = path / data_file
     try:
-        if snapshot is None or open_store is None:
-            engine.copy(str(path), compact=True, txn=snapshot and snapshot.transaction)
-        else:
-            _copy_by_key(snapshot, path, open_store)
-        file.chmod(FILE_MODE)
-        with open(file, "rb+") as copied:
-            sync_file(copied.fileno())
+        copy = open_store(path, sync="off", allow_network_fs=True)
+        try:
+            _put_all(snapshot, copy)
+        finally:
+            copy.close()
+        (path / ENGINE_LOCK).unlink()
         sync_directory(path)
     except BaseException:
-        file.unlink(missing_ok=True)
+        for file in path.iterdir():
+            file.unlink()
         if created:
             path.rmdir()
         raise
-
-
-def _copy_by_key(snapshot: Snapshot, path: Path, open_store: Callable[..., Environment]) -> None:
-    copy = open_store(path, sync="off", allow_network_fs=True)
-    try:
-        _put_all(snapshot, copy)
-    finally:
-        try:
-            copy.close()
-        finally:
-            (path / ENGINE_LOCK).unlink(missing_ok=True)
 
 
 def _put_all(snapshot: Snapshot, copy: Environment) -> None:

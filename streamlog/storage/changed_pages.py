@@ -2,33 +2,28 @@
 
 LMDB copies a page before it changes it. So while both snapshots are pinned, a page number that occurs in both
 stands for the same subtree, and the comparison reads only the pages that differ.
-
-Source: the layouts of MDB_page, MDB_node and MDB_db in mdb.c of LMDB 0.9.
 """
 
 from __future__ import annotations
 
-import os
 import sys
-from collections.abc import Iterator
-from struct import Struct
 from struct import error as struct_error
 from typing import Final
 
 from streamlog.storage.journal_format import META, page_bytes_of
+from streamlog.storage.pages import (
+    BRANCH,
+    FREE_LIST,
+    LEAF,
+    MAIN_TREE,
+    OVERFLOW,
+    OVERFLOW_PAGE,
+    child_pages,
+    large_value_pages,
+    read_page,
+)
 
-_PAGE: Final = Struct("NHHHH")
-"""The page's number, padding, flags, and the bounds of its free space."""
-_OVERFLOW_PAGE: Final = Struct("NHHI")
-"""The page's number, padding, flags, and the number of pages that the value occupies."""
-_NODE: Final = Struct("IHH")
-"""The size of the value, flags and the size of the key. In a branch, the first two hold the child's number."""
-_PAGE_NUMBER: Final = Struct("N")
-_BRANCH, _LEAF, _OVERFLOW = 1, 2, 4
-_HAS_OVERFLOW: Final = 1
 _DATA_VERSION: Final = 1
-_TREES: Final = (slice(6, 12), slice(14, 20))
-"""For the free list and the main tree: depth, branch pages, leaf pages, overflow pages, entries and root."""
 
 Extents = dict[int, int]
 """The first page and the number of pages of each branch, leaf or large value."""
@@ -49,7 +44,7 @@ def changed_pages(descriptor: int, old_meta: bytes, new_meta: bytes, extents_max
         return None
     reader = _TreeReader(descriptor, page_bytes_of(new_meta), extents_max)
     try:
-        free_list, main = (reader.compare(old[tree], new[tree]) for tree in _TREES)
+        free_list, main = (reader.compare(old[tree], new[tree]) for tree in (FREE_LIST, MAIN_TREE))
     except (_UnusableError, struct_error):
         return None
     return free_list | main
@@ -84,33 +79,12 @@ class _TreeReader:
     def _extents(self, pages: set[int], height: int) -> Extents:
         if height:
             return dict.fromkeys(pages, 1)
-        return {page: _OVERFLOW_PAGE.unpack_from(self._read(page, _OVERFLOW))[-1] for page in pages}
+        return {page: OVERFLOW_PAGE.unpack_from(self._read(page, OVERFLOW))[-1] for page in pages}
 
     def _children(self, pages: set[int], height: int) -> set[int]:
-        references = self._large_values if height == 1 else self._subtrees
-        return {child for page in pages for child in references(page)}
-
-    def _subtrees(self, branch: int) -> Iterator[int]:
-        page = self._read(branch, _BRANCH)
-        for position in _node_positions(page):
-            low, high, _ = _NODE.unpack_from(page, position)
-            yield low | high << 32 if _PAGE_NUMBER.size > 4 else low
-
-    def _large_values(self, leaf: int) -> Iterator[int]:
-        page = self._read(leaf, _LEAF)
-        for position in _node_positions(page):
-            _, flags, key_bytes = _NODE.unpack_from(page, position)
-            if flags & _HAS_OVERFLOW:
-                yield _PAGE_NUMBER.unpack_from(page, position + _NODE.size + key_bytes)[0]
+        if height == 1:
+            return {first for page in pages for first in large_value_pages(self._read(page, LEAF))}
+        return {child for page in pages for child in child_pages(self._read(page, BRANCH))}
 
     def _read(self, number: int, kind: int) -> bytes:
-        page = os.pread(self._descriptor, self._page_bytes, number * self._page_bytes)
-        stored_number, _, flags, _, _ = _PAGE.unpack_from(page)
-        if stored_number != number or not flags & kind:
-            raise _UnusableError
-        return page
-
-
-def _node_positions(page: bytes) -> tuple[int, ...]:
-    _, _, _, end, _ = _PAGE.unpack_from(page)
-    return Struct(f"{(end - _PAGE.size) // 2}H").unpack_from(page, _PAGE.size)
+        return read_page(self._descriptor, self._page_bytes, number, kind)

@@ -9,7 +9,8 @@ The directory's *owner* is the one process that has it open for writing.
       guests/      one locked file for each process that shares the directory with its owner (guests.py)
       locks/       named locks (client/cluster/locks.py)
       JOURNAL      the latest commits of all brokers (`journal`); format 1 has none
-      metadata/    the environment of the metadata log
+      SYNC_FAILED  exists from a failed sync until the next recovery (`failed_syncs`)
+      metadata/    the environment of the metadata log, and UNCLOSED while the stores depend on the journal
       broker-0/    one environment per broker
       streams/     state that can be recomputed (client/state_store.py); not included in backups
       ...
@@ -36,6 +37,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.errors import (
+    ClosedError,
     ClusterLockedError,
     CorruptStoreError,
     NotAStreamlogDirectoryError,
@@ -46,14 +48,20 @@ from streamlog.errors import (
 from streamlog.runtime.clock import give_way
 from streamlog.storage.env import remove_files
 from streamlog.storage.filesystem import (
+    BROKER_PREFIX,
     FILE_MODE,
+    FORMAT_FILE,
     LOST_AND_FOUND,
+    METADATA,
+    STREAMS,
     failed,
     free_bytes,
     make_directory,
     reject_network_file_system,
+    store_names,
     sync_file,
     sync_new_directory,
+    translated,
 )
 from streamlog.storage.journal_format import JOURNAL_FILE
 from streamlog.storage.lmdb_errors import is_inherited
@@ -72,13 +80,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
+    from streamlog.storage.replayed_store import ReplayedStore
+
     AnyPath = str | os.PathLike[str]
 
-FORMAT_FILE: Final = "FORMAT"
 FORMAT_TEMP_FILE: Final = "FORMAT.new"
-METADATA: Final = "metadata"
-BROKER_PREFIX: Final = "broker-"
-STREAMS: Final = "streams"
 LOCKS: Final = "locks"
 OWNER_SOCKET: Final = "OWNER"
 
@@ -121,6 +127,7 @@ class ClusterDirectory:
         "is_shared",
         "location",
         "read_only",
+        "replayed",
     )
 
     def __init__(self, location: str, store_format: StoreFormat, descriptor: int, in_memory: bool) -> None:
@@ -132,6 +139,8 @@ class ClusterDirectory:
         self.is_shared = False
         self._descriptor = descriptor
         self._owner = Owner()
+        self.replayed: dict[str, ReplayedStore] = {}
+        """For a reader of a directory that needs recovery, the stores as it would leave them, by folder."""
         self._is_new = False
         self._is_unused: Callable[[], bool] | None = None
         self._pid = os.getpid()
@@ -190,29 +199,35 @@ class ClusterDirectory:
         return opened._entered()
 
     def _entered(self) -> ClusterDirectory:
-        """Recover the stores if necessary, and keep other processes from doing so while this one reads them."""
         try:
-            descriptor = enter(self.location, os.path.join(self.location, FORMAT_FILE), self.metadata_path)
-            self._presence = weakref.finalize(self, os.close, descriptor)
-            self._presence.atexit = False  # exit hooks may still have to close the stores
+            self._enter()
         except BaseException:
             self.close()
             raise
         return self
 
-    def upgrade_format(self, written_by: str) -> None:
-        """Migrate a directory of format 1, which lacks only the journal. Raises StorageError.
+    def _enter(self) -> None:
+        """Recover the stores if necessary, and keep other processes from doing so while this one reads them."""
+        leave = self._presence
+        presence = enter(self.location, read_only=self.read_only)
+        self._presence = weakref.finalize(self, presence.end)
+        self._presence.atexit = False  # exit hooks may still have to close the stores
+        self.replayed = presence.replayed
+        leave()
 
-        FORMAT is overwritten in place, within one sector, because readers may hold locks on it.
-        """
+    def refresh(self) -> None:
+        """Stop reading `replayed` stores if an owner has recovered them. Raises the errors of `open`."""
+        try:
+            for store in self.replayed.values():
+                store.check_current()
+        except ClosedError:
+            self._enter()
+
+    def upgrade_format(self, written_by: str) -> None:
+        """Migrate a directory of format 1, which lacks only the journal. Raises StorageError."""
         if self.format.number >= FORMAT_NUMBER:
             return
-        try:
-            with open(os.path.join(self.location, FORMAT_FILE), "r+b", buffering=0) as file:
-                file.write(_format_text(written_by).encode().ljust(os.fstat(file.fileno()).st_size, b"\n"))
-                sync_file(file.fileno())
-        except OSError as error:
-            raise failed(f"write {FORMAT_FILE} in {self.location}", self.location, error) from error
+        overwrite_format(self.location, written_by)
         self.format = StoreFormat(FORMAT_NUMBER, written_by)
 
     @property
@@ -240,12 +255,9 @@ class ClusterDirectory:
 
     def brokers(self) -> list[int]:
         """Return the sorted ids of the brokers that have a directory here."""
-        names = (
-            name.removeprefix(BROKER_PREFIX)
-            for name in os.listdir(self.location)
-            if name.startswith(BROKER_PREFIX)
+        return sorted(
+            int(name.removeprefix(BROKER_PREFIX)) for name in store_names(self.location) if name != METADATA
         )
-        return sorted(int(number) for number in names if number.isdecimal())
 
     def owner(self) -> Owner:
         """Return the owner recorded in LOCK."""
@@ -260,12 +272,13 @@ class ClusterDirectory:
         """
         if self._descriptor >= 0 and self._pid == os.getpid():
             previous = self._owner
-            self._owner = write_owner(
-                self._descriptor,
-                previous.listener if listener is None else listener,
-                previous.incarnation if incarnation is None else incarnation,
-                self.is_shared,
-            )
+            with translated(f"write {LOCK_FILE} in {self.location}", self.location):
+                self._owner = write_owner(
+                    self._descriptor,
+                    previous.listener if listener is None else listener,
+                    previous.incarnation if incarnation is None else incarnation,
+                    self.is_shared,
+                )
 
     def give_away(self) -> None:
         """If this process runs as root, give the lock file and the stores to the directory's owner."""
@@ -419,6 +432,16 @@ def read_format(path: AnyPath) -> StoreFormat | None:
             written_by=written_by,
         )
     return StoreFormat(int(number), written_by)
+
+
+def overwrite_format(location: str, written_by: str) -> None:
+    """Overwrite FORMAT in place, within one sector, because readers may hold locks on it. Raises StorageError."""
+    try:
+        with open(os.path.join(location, FORMAT_FILE), "r+b", buffering=0) as file:
+            file.write(_format_text(written_by).encode().ljust(os.fstat(file.fileno()).st_size, b"\n"))
+            sync_file(file.fileno())
+    except OSError as error:
+        raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
 
 
 # -- private -----------------------------------------------------------------------------------------

@@ -17,6 +17,7 @@ Invariants:
  6. A new data file is renamed into place only after its first pages are on disk, so an empty or zero-filled
     file is corrupt.
  7. If the environment has a journal, every change goes through `WriteTransaction`, which records it.
+ 8. After a failed sync, every write, sync and `close` raises, and the next opening writes the file again.
 
 Sources: lmdb.h "Caveats".
 Not implemented: growing the map (a large one is reserved on opening), named databases, multiple writers.
@@ -28,6 +29,7 @@ import errno
 import os
 import weakref
 from collections import deque
+from contextlib import nullcontext
 from struct import error as struct_error
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar
 
@@ -39,12 +41,15 @@ from streamlog.errors import (
     ConfigError,
     CorruptStoreError,
     ReadOnlyError,
+    StorageError,
     StoreFullError,
 )
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
-from streamlog.storage import filesystem
+from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage.durable_snapshots import DurableSnapshots
+from streamlog.storage.filesystem import DATA_FILE as DATA_FILE
 from streamlog.storage.lmdb_errors import are_spare_pages, forked, inherited, named
+from streamlog.storage.lock_file import allocate_lock_file
 from streamlog.storage.statistics import (
     EnvironmentStats,
     OldReader,
@@ -60,16 +65,15 @@ if TYPE_CHECKING:
 
     from streamlog.runtime import TurnLock
     from streamlog.storage.journal import Journal, JournaledStore
+    from streamlog.storage.replayed_store import ReplayedStore
 
     Cursor = lmdb.Cursor[memoryview]
 
 Sync = Literal["full", "normal", "off"]
 ResultT = TypeVar("ResultT")
 
-DATA_FILE: Final = "data.mdb"
 NEW_DATA_FILE: Final = "data.mdb.new"
 LIB_VERSION: Final = 0  # LMDB 0.9's file format, regardless of LMDB_DEFAULT_LIB_VERSION
-COPIES_SNAPSHOTS: Final = bool(lmdb.version(subpatch=True)[3])  # the system's liblmdb lacks py-lmdb's patches
 MAP_BYTES: Final = (1 << 40, 1 << 38, 1 << 34, 1 << 30)
 ADDRESS_SPACE_SHARE: Final = 1 / 16
 """The default share of the `ulimit -v` limit by which a store may grow. Threads and heap need the rest."""
@@ -193,6 +197,9 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
                 journal.sync()  # LMDB syncs this commit, which must not overtake those in the journal
             self.transaction.commit()
         except EngineError as error:
+            # Such a commit also syncs the meta page of the previous one, and LMDB does not say which call failed.
+            if environment.sync_mode == "normal" and store is None and getattr(error, "code", 0) == errno.EIO:
+                environment._fail_sync(error)
             raise environment.named(error) from error
         if environment._syncs_after_commit:
             environment.sync()
@@ -220,6 +227,7 @@ class Environment:
         "newest_write",
         "_live_pages_max",
         "_readers",
+        "_sync_failure",
         "_syncs_after_commit",
         "closed",
         "closing",
@@ -267,6 +275,7 @@ class Environment:
         self._calls: deque[None] = deque()  # like `_readers`, for calls outside a transaction
         self._gate: TurnLock | None = None
         self._syncs_after_commit = False
+        self._sync_failure = ""
         self._has_new_name = has_new_name
         """Whether the file and its directory are new, and their directory entries are not yet synced."""
         self._bytes_max = 0
@@ -310,15 +319,7 @@ class Environment:
         IllegalStateError (already open in this process) or StorageError.
         """
         path = os.fspath(path)
-        if disk_bytes_max is not None and disk_bytes_max < DISK_BYTES_MIN:
-            message = (
-                f"disk_bytes_max={disk_bytes_max} is too small: a store needs at least {DISK_BYTES_MIN} bytes"
-            )
-            raise ConfigError(message, option="disk_bytes_max", value=disk_bytes_max)
-        if sync not in ("full", "normal", "off"):
-            raise ConfigError(
-                f'invalid sync={sync!r}: expected "full", "normal" or "off"', option="sync", value=sync
-            )
+        _check_options(sync, disk_bytes_max)
         filesystem.prepare_directory(path, DATA_FILE, read_only)
         if not allow_network_fs:
             filesystem.reject_network_file_system(path)
@@ -330,6 +331,9 @@ class Environment:
             _create(path)
         if not has_data(path):
             raise CorruptStoreError(f"{os.path.join(path, DATA_FILE)} is empty", path=path)
+        if failed_syncs.is_recorded(path):
+            failed_syncs.check_store(path, read_only, verify_file)
+        allocate_lock_file(path, max_readers + PINS_MAX * is_journaled, read_only, _is_open_here)
         candidates = _map_sizes(path, address_space_share) if map_bytes is None else (map_bytes,)
         if disk_bytes_max is not None:
             candidates = tuple(dict.fromkeys(min(disk_bytes_max, size) & ~4095 for size in candidates))
@@ -365,6 +369,12 @@ class Environment:
         except BaseException:
             engine.close()
             raise
+
+    @classmethod
+    def of_replayed(cls, path: str, store: ReplayedStore) -> Environment:
+        """Return a read-only environment that shows a store as recovery would leave it."""
+        engine: Any = store
+        return cls(path, engine, "off", True, None)
 
     @property
     def path(self) -> Path:
@@ -461,8 +471,8 @@ class Environment:
         from streamlog.storage.backup import copy_into
 
         try:
-            engine = self._engine if snapshot else self._live_engine()
-            copy_into(engine, path, DATA_FILE, snapshot, None if COPIES_SNAPSHOTS else Environment.open)
+            with self.snapshot() if snapshot is None else nullcontext(snapshot) as copied:
+                copy_into(copied, path, Environment.open)
         except EngineError as error:
             raise named(error, os.fspath(path), DATA_FILE) from error
 
@@ -566,13 +576,34 @@ class Environment:
                 pass
 
     def _sync(self, engine: lmdb.Environment) -> None:
-        engine.sync(True)
+        if self._sync_failure:
+            self._refuse_unsynced()
+        try:
+            engine.sync(True)
+        except lmdb.Error as error:
+            if getattr(error, "code", 0) > 0 and not self.read_only:
+                self._fail_sync(error)
+            raise
         if self._has_new_name:
             try:
                 filesystem.sync_new_directory(self.location)
             except OSError as error:
                 raise filesystem.failed(f"sync {self.location}", self.location, error) from error
             self._has_new_name = False
+
+    def _fail_sync(self, error: Exception) -> NoReturn:
+        self._sync_failure = str(error)
+        self._begin_write = self._refuse_unsynced
+        failed_syncs.record(self.location)
+        self._refuse_unsynced()
+
+    def _refuse_unsynced(self, *_: object) -> NoReturn:
+        raise StorageError(
+            f"the store {self.location} cannot be synced ({self._sync_failure}), so the writes since its last "
+            "sync may not be on disk; close the cluster and open it again, which writes them again",
+            path=self.location,
+            indefinite=True,
+        )
 
     def _close_engine(self) -> None:
         try:
@@ -653,6 +684,18 @@ def remove_files(path: str, *names: str) -> None:
             raise filesystem.failed(f"remove {name} in {path}", path, error) from error
 
 
+def _check_options(sync: str, disk_bytes_max: int | None) -> None:
+    if disk_bytes_max is not None and disk_bytes_max < DISK_BYTES_MIN:
+        message = (
+            f"disk_bytes_max={disk_bytes_max} is too small: a store needs at least {DISK_BYTES_MIN} bytes"
+        )
+        raise ConfigError(message, option="disk_bytes_max", value=disk_bytes_max)
+    if sync not in ("full", "normal", "off"):
+        raise ConfigError(
+            f'invalid sync={sync!r}: expected "full", "normal" or "off"', option="sync", value=sync
+        )
+
+
 def _create(path: str) -> None:
     """Create an empty store atomically: write it under another name, sync it and rename it."""
     # Remove the lock file too. A reader of a deleted data file may still have it open, and it would then keep
@@ -674,6 +717,12 @@ def _create(path: str) -> None:
         raise named(error, path, NEW_DATA_FILE) from error
     except OSError as error:
         raise filesystem.failed(f"create a store in {path}", path, error) from error
+
+
+def _is_open_here(path: str) -> bool:
+    real = os.path.realpath(path)
+    found = [reference() for reference in _environments.valuerefs()]
+    return any(other and not other.closed and os.path.realpath(other.location) == real for other in found)
 
 
 def _map_sizes(path: str, address_space_share: float) -> tuple[int, ...]:
@@ -698,7 +747,7 @@ def _open_engine(
                 sync=sync != "off",
                 metasync=sync == "full",
                 mode=filesystem.DIRECTORY_MODE,
-                create=not read_only,
+                create=False,
                 writemap=False,  # with a writable map, a full disk would kill the process
                 max_readers=max_readers,
                 lock=not read_only or filesystem.can_register_reader(path),

@@ -10,6 +10,8 @@ from __future__ import annotations
 import errno
 import os
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Final
 
@@ -19,6 +21,7 @@ from streamlog.errors import (
     NotAStreamlogDirectoryError,
     ReadOnlyError,
     StorageError,
+    StreamlogError,
 )
 
 if TYPE_CHECKING:
@@ -47,6 +50,11 @@ DISK_FULL_BYTES: Final = 1 << 20
 LOST_AND_FOUND: Final = "lost+found"
 """The only entry in an empty ext4 volume."""
 ENGINE_LOCK: Final = "lock.mdb"
+DATA_FILE: Final = "data.mdb"
+FORMAT_FILE: Final = "FORMAT"
+METADATA: Final = "metadata"
+BROKER_PREFIX: Final = "broker-"
+STREAMS: Final = "streams"
 FULL_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 PERMISSION_CODES: Final = frozenset({errno.EACCES, errno.EROFS, errno.EPERM})
 
@@ -59,6 +67,19 @@ def failed(doing: str, path: AnyPath, error: OSError) -> StorageError:
     return (DiskFullError if error.errno in FULL_CODES else StorageError)(
         text, path=location, errno=error.errno
     )
+
+
+@contextmanager
+def translated(doing: str, path: AnyPath) -> Iterator[None]:
+    """Translate the OSErrors of a block with `failed`."""
+    try:
+        yield
+    except OSError as error:
+        if (
+            isinstance(error, StreamlogError) or error.errno is None
+        ):  # such as TimeoutError from a signal handler
+            raise
+        raise failed(doing, path, error) from error
 
 
 def is_new(path: Path) -> bool:
@@ -75,6 +96,15 @@ def can_register_reader(path: AnyPath) -> bool:
     """
     file = os.path.join(path, ENGINE_LOCK)
     return os.access(file if os.path.exists(file) else path, os.W_OK)
+
+
+def store_names(location: AnyPath) -> list[str]:
+    """Return the names of a cluster directory's store folders."""
+    return sorted(
+        name
+        for name in os.listdir(location)
+        if name == METADATA or (name.startswith(BROKER_PREFIX) and name[len(BROKER_PREFIX) :].isdecimal())
+    )
 
 
 def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:

@@ -14,7 +14,8 @@ Invariants:
     It is false during a commit, and stays false if that fails, is interrupted or bypasses the journal. Then
     a checkpoint precedes the next commit or acknowledgement.
  3. The ring is overwritten only outside the range from the durable steady state to the newest entry.
- 4. A failed sync is never retried, because the system may have dropped the data. Every later call raises.
+ 4. A failed sync is never retried, because the system may have dropped the data. Every later call raises,
+    and `failed_syncs` tells the next owner.
  5. Everything changes under `lock`, except that a background thread completes `_checkpoint` under
     `_checkpoint_lock`. That thread never takes `lock` and never calls LMDB.
 
@@ -26,6 +27,7 @@ from __future__ import annotations
 
 import errno
 import os
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -33,9 +35,9 @@ import msgspec
 from streamlog._native import speedups
 from streamlog.errors import StorageError
 from streamlog.runtime import Runtime, Service, SystemRandom
-from streamlog.storage import filesystem
+from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage import journal_format as layout
-from streamlog.storage.journal_format import RING_END, RING_START, SteadyState, SteadyStore
+from streamlog.storage.journal_format import RING_END, RING_START, Header, SteadyState, SteadyStore, Unclosed
 from streamlog.storage.partial_sync import sync_snapshot
 
 if TYPE_CHECKING:
@@ -43,8 +45,11 @@ if TYPE_CHECKING:
 
 ENTRY_BYTES_MAX: Final = {"full": 256 * 1024, "normal": 4 * 1024 * 1024}
 """Above this size, writing a commit twice costs more than the syncs of a checkpoint."""
-CHECKPOINT_COMMITS: Final = 1_000
-"""The commits between background checkpoints. Each keeps about seven pages from being reused."""
+CHECKPOINT_COMMITS: Final = 800
+"""The commits between background checkpoints. Each keeps up to ten pages from being reused.
+
+Writers wait for a checkpoint that is not durable after half as many again, which bounds the stores' growth.
+"""
 CHECKPOINT_BYTES: Final = 4 * 1024 * 1024
 GROWTH_BYTES: Final = (32 * 1024, 1024 * 1024)
 """The range of steps in which the file is filled with zeros, so that a sync need not update its size."""
@@ -115,7 +120,8 @@ class Journal:
             "_deferred_before",
             "_due",
             "_filled",
-            "_number",
+            "_id",
+            "_is_failure_unrecorded",
             "_service",
             "_start",
             "_stores",
@@ -130,10 +136,12 @@ class Journal:
             "last_writer",
             "lock",
         ),
-        *("path", "position", "sequence", "sync_errno", "syncs_commits", "writer_streak"),
+        *("path", "position", "sequence", "steady_number", "sync_errno", "syncs_commits", "writer_streak"),
     )
 
-    def __init__(self, path: str, descriptor: int, state: SteadyState, sync: str, runtime: Runtime) -> None:
+    def __init__(
+        self, path: str, descriptor: int, journal_id: int, state: SteadyState, sync: str, runtime: Runtime
+    ) -> None:
         """Do not call this directly; use `recovery.open_journal`."""
         self.path, self.descriptor = path, descriptor
         self.lock = runtime.turn_lock()
@@ -149,7 +157,9 @@ class Journal:
         """The number of commits before `_prepare` must run again."""
         self.last_writer = self.writer_streak = 0
         """The last thread that tried the C fast path, and how often in a row (see `_native/journal.c`)."""
-        self._number = state.number
+        self._id = journal_id
+        self.steady_number = state.number
+        """The latest steady state that is on disk."""
         self._start = RING_START
         """The position of the first entry after the durable steady state."""
         self._filled = os.fstat(descriptor).st_size
@@ -164,6 +174,36 @@ class Journal:
         self._service = Service(runtime, "streamlog-checkpoint", self._complete_in_background)
         self.sync_errno = 0
         """The error number of the first sync that failed, or EBADF once the journal is closed."""
+        self._is_failure_unrecorded = True
+        """Whether a `sync_errno` still has to be recorded in the directory. The C extension only sets it."""
+
+    @property
+    def location(self) -> str:
+        return os.path.dirname(self.path)
+
+    def mark_unclosed(self, metadata_commit: int) -> None:
+        """Record next to the stores that they now depend on this journal, so that its loss is noticed.
+
+        Raises StorageError.
+        """
+        if not self.entry_bytes_max:
+            return
+        path = os.path.join(self.location, layout.UNCLOSED_FILE)
+        frame = layout.framed(Unclosed(self._id, self.steady_number, metadata_commit, self.syncs_commits))
+        try:
+            with open(
+                os.open(path, os.O_WRONLY | os.O_CREAT, filesystem.FILE_MODE), "wb", buffering=0
+            ) as file:
+                layout.write_all(file.fileno(), frame, 0)
+                filesystem.sync_file(file.fileno())
+            filesystem.sync_directory(os.path.dirname(path))
+        except OSError as error:
+            if error.errno is None:
+                raise  # raised by a signal handler, such as TimeoutError
+            if (
+                error.errno not in filesystem.FULL_CODES
+            ):  # a full directory must open, to have records deleted
+                raise filesystem.failed(f"write {path}", path, error) from error
 
     # -- stores ----------------------------------------------------------------------------------------------
 
@@ -187,7 +227,7 @@ class Journal:
                 if store.is_listed and store in self._stores:
                     self._checkpoint_now(leaving=store)
             except StorageError:
-                self._fail(errno.EIO)  # the store loses its pins, so no later steady state may be written
+                self._refuse(errno.EIO)  # the store loses its pins, so no later steady state may be written
                 raise
             finally:
                 if self.sync_errno or not store.is_listed:
@@ -206,7 +246,10 @@ class Journal:
         """Stop the background thread and close the file. The stores must be closed first. Idempotent."""
         self._service.stop()
         with self.lock:
-            self._fail(errno.EBADF)
+            if not (self.sync_errno or self._stores or not self.is_regular):
+                with suppress(OSError):  # a leftover is harmless as long as the journal exists
+                    layout.remove_unclosed(self.location)
+            self._refuse(errno.EBADF)
             descriptor, self.descriptor = self.descriptor, -1
             if descriptor >= 0:
                 os.close(descriptor)
@@ -280,13 +323,16 @@ class Journal:
 
     def _entry(self, store: JournaledStore, changes: Changes) -> bytes | None:
         """Serialize a commit and make space for it. Return None if the disk has no space."""
-        entry = layout.framed((self.sequence, store.name, changes))
+        entry = self._framed(store, changes)
         if self.commits_left > 0 and self.position + len(entry) <= self.free_end:
             return entry
         sequence = self.sequence
         if not self._prepare(len(entry)):
             return None
-        return entry if sequence == self.sequence else layout.framed((self.sequence, store.name, changes))
+        return entry if sequence == self.sequence else self._framed(store, changes)
+
+    def _framed(self, store: JournaledStore, changes: Changes) -> bytes:
+        return layout.framed((self.sequence, store.name, changes, self.is_synced, self.steady_number))
 
     def _append(self, entry: bytes) -> bool:
         self.is_synced = False
@@ -308,8 +354,8 @@ class Journal:
             self.sequence - sequence >= CHECKPOINT_COMMITS
             or not 0 <= self.position - position < CHECKPOINT_BYTES
         )
-        if is_due and self._checkpoint is not None and self.sequence - sequence >= 4 * CHECKPOINT_COMMITS:
-            self._await_checkpoint()  # the disk is slower than the writers, so the stores would keep growing
+        if self._checkpoint is not None and self.sequence - sequence >= CHECKPOINT_COMMITS // 2:
+            self._await_checkpoint()
         if is_due and self._checkpoint is None:
             if RING_START + 2 * (self.position - self._start) + size < self._start <= self.position:
                 self.position = (
@@ -342,13 +388,18 @@ class Journal:
     def _grow(self, end: int) -> bool:
         step = min(max(self._filled, GROWTH_BYTES[0]), GROWTH_BYTES[1])
         filled = min(end + step, RING_END)
+        end = end if self.syncs_commits else max(end, filled - 1)  # without syncs, only the size matters
         try:
-            while self.syncs_commits and end < filled:
+            while end < filled:
                 size = min(FILL_BYTES - end % FILL_BYTES, filled - end)
                 self._write(bytes(size), end)
                 end += size
         except StorageError:
             return False
+        self._sync_file(self.descriptor)
+        header = Header(self._id, os.fstat(self.descriptor).st_size)
+        with suppress(StorageError):  # the smaller size stays true
+            self._write(layout.framed(header), layout.HEADER_START)
         self._filled = filled
         return True
 
@@ -430,13 +481,13 @@ class Journal:
                 if sync_snapshot(store.descriptor, store.synced, steady):
                     store.synced = steady
             except OSError as error:
-                self._fail(error.errno or errno.EIO)
-                self._check_usable()
+                self._fail(error.errno or errno.EIO, store)
 
     def _await_checkpoint(self) -> None:
         with self._checkpoint_lock:
             self._check_usable()
             if self._checkpoint is not None:
+                self._sync_partially(self._checkpoint)
                 self._complete(self._checkpoint)
         self._finish_checkpoint()
 
@@ -446,14 +497,14 @@ class Journal:
             return
         for store, steady in checkpoint.stores:
             if store.synced != steady:
-                self._sync_file(store.descriptor)
+                self._sync_file(store.descriptor, store)
                 store.synced = steady
         listed = [steady for store, steady in checkpoint.stores if store is not leaving]
-        number = self._number + 1
+        number = self.steady_number + 1
         state = SteadyState(number, checkpoint.position, checkpoint.sequence, listed, filesystem.boot_id())
         self._write(layout.framed(state), layout.slot_of(number))
         self._sync_file(self.descriptor)
-        self._number, checkpoint.is_durable = number, True
+        self.steady_number, checkpoint.is_durable = number, True
 
     def _finish_checkpoint(self) -> None:
         """Release the pages and entries that a completed checkpoint has made unnecessary."""
@@ -489,24 +540,40 @@ class Journal:
         if self._deferred == self._deferred_before and speedups is not None:
             speedups.start_writeback(self.descriptor)
 
-    def _sync_file(self, descriptor: int) -> None:
+    def _sync_file(self, descriptor: int, store: JournaledStore | None = None) -> None:
         try:
             filesystem.sync_data(descriptor)
         except OSError as error:
             if error.errno is None:
                 raise  # raised by a signal handler, such as TimeoutError
-            self._fail(error.errno)
-            self._check_usable()
+            self._fail(error.errno, store)
 
-    def _fail(self, number: int) -> None:
+    def _fail(self, number: int, store: JournaledStore | None) -> None:
+        """Raise StorageError for a failed sync of the journal or of a store."""
         self.sync_errno = self.sync_errno or number
+        if store is not None:
+            failed_syncs.record(os.path.join(self.location, store.name))
+        self._check_usable()
+
+    def _refuse(self, number: int) -> None:
+        """Make all later calls raise, although no sync may have failed."""
+        self._record_failure()
+        self._is_failure_unrecorded = False
+        self.sync_errno = self.sync_errno or number
+
+    def _record_failure(self) -> None:
+        if self.sync_errno and self._is_failure_unrecorded:
+            failed_syncs.record(self.location)
+            self._is_failure_unrecorded = False
 
     def _check_usable(self) -> None:
         if self.sync_errno:
             self.is_regular = False
+            self._record_failure()
             raise StorageError(
                 f"the journal {self.path} cannot be synced: {os.strerror(self.sync_errno)}; acknowledged "
-                "records are safe as far as the sync mode promises; close the cluster and open it again",
+                "records are safe as far as the sync mode promises; close the directory in every process, "
+                "and open it again",
                 path=self.path,
                 indefinite=True,
             )

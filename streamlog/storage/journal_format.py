@@ -1,24 +1,32 @@
 """The layout of the JOURNAL file. See docs/internals/storage-format.md.
 
     0             the large commit that is not durable yet, if any (`PendingCommit`)
+    2 KiB         the `Header`
     4 KiB         two slots, which hold the two latest `SteadyState` records
     RING_START    a ring of entries, each with the changes of one commit
 
 Each of these values is a frame: its size and CRC-32C as two big-endian 32-bit integers, then MessagePack.
+So is the file metadata/UNCLOSED. Releases ignore fields at the end of an entry that they do not know.
 """
 
 # No `from __future__ import annotations`: msgspec would have to evaluate every annotation.
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from struct import Struct
-from typing import Any, Final, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 from google_crc32c import value as crc32c
 
+from streamlog.storage.bit_errors import corrected
+from streamlog.storage.filesystem import METADATA
+
 JOURNAL_FILE: Final = "JOURNAL"
+UNCLOSED_FILE: Final = os.path.join(METADATA, "UNCLOSED")
 FRAME: Final = Struct(">II")
+HEADER_START: Final = 2 * 1024
 SLOTS_START: Final = 4 * 1024
 SLOT_BYTES: Final = 14 * 1024
 STORES_MAX: Final = 64
@@ -27,7 +35,8 @@ RING_START: Final = SLOTS_START + 2 * SLOT_BYTES
 RING_END: Final = 16 * 1024 * 1024
 NO_FRAME: Final = bytes(FRAME.size)
 
-PAGE_HEADER_BYTES: Final = Struct("NHHI").size
+_PAGE_HEADER: Final = Struct("NHHI")
+PAGE_HEADER_BYTES: Final = _PAGE_HEADER.size
 META: Final = Struct("IIPN" + "IHHNNNNN" * 2 + "NN")
 """LMDB's MDB_meta: a header, the free list's tree, the main tree, the last page and the transaction id."""
 _PAGE_BYTES, _MAIN_ROOT, _TRANSACTION_ID = 4, 19, 21
@@ -72,6 +81,32 @@ class JournalEntry(msgspec.Struct, frozen=True, array_like=True):
     sequence: int
     store: str
     changes: Changes
+    follows_sync: bool = False
+    """Whether all earlier entries were on disk when this one was written."""
+    steady_number: int = 0
+    """The latest steady state that was on disk by then."""
+
+    def items(self) -> Iterator[tuple[bytes, bytes | None]]:
+        for key, value in zip(self.changes[::2], self.changes[1::2], strict=True):
+            assert key is not None
+            yield key, value
+
+
+class Header(NamedTuple):
+    journal_id: int
+    """A random number, chosen when the file is created."""
+    synced_bytes: int
+    """A size that the file is known to have had on disk."""
+
+
+class Unclosed(NamedTuple):
+    """The contents of UNCLOSED, which exists while the stores may have commits that only the journal has synced."""
+
+    journal_id: int
+    steady_number: int
+    metadata_commit: int
+    """The metadata store's transaction id at the time."""
+    syncs_commits: bool
 
 
 class PendingCommit(msgspec.Struct, frozen=True, array_like=True):
@@ -90,19 +125,26 @@ def framed(value: object) -> bytes:
     return FRAME.pack(len(body), crc32c(body)) + body
 
 
-def read_frame(descriptor: int, position: int, end: int, kind: type[T]) -> tuple[T, int] | None:
-    """Return the value at a position and the position after it, or None if there is no intact frame."""
+def read_frame(
+    descriptor: int, position: int, end: int, kind: type[T], *, corrects: bool = False
+) -> tuple[T, int] | None:
+    """Return the value at a position and the position after it, or None if there is no intact frame.
+
+    With `corrects`, a frame in which one bit has flipped counts as intact.
+    """
     header = os.pread(descriptor, FRAME.size, position)
-    size, crc = FRAME.unpack(header) if len(header) == FRAME.size else (0, 0)
-    if not 0 < size <= end - position - FRAME.size:
-        return None
-    body = os.pread(descriptor, size, position + FRAME.size)
-    if len(body) != size or crc32c(body) != crc:
-        return None
-    try:
-        return msgspec.msgpack.decode(body, type=kind), position + FRAME.size + size
-    except msgspec.DecodeError:
-        return None  # left over from the contents of an earlier entry
+    stored_size, crc = FRAME.unpack(header) if len(header) == FRAME.size else (0, 0)
+    other_sizes = [stored_size ^ 1 << bit for bit in range(32)] if corrects and crc else []
+    for size in (stored_size, *other_sizes):
+        if not 0 < size <= end - position - FRAME.size:
+            continue
+        body: bytes | None = os.pread(descriptor, size, position + FRAME.size)
+        if body is not None and crc32c(body) != crc:
+            body = corrected(body, crc) if corrects and size == stored_size else None
+        if body is not None and len(body) == size:
+            with suppress(msgspec.DecodeError):  # left over from the contents of an earlier entry
+                return msgspec.msgpack.decode(body, type=kind), position + FRAME.size + size
+    return None
 
 
 def slot_of(number: int) -> int:
@@ -110,32 +152,53 @@ def slot_of(number: int) -> int:
     return SLOTS_START + number % 2 * SLOT_BYTES
 
 
+def read_steady_states(descriptor: int, corrections: list[str]) -> list[SteadyState]:
+    """Return the intact steady states, the latest first. Those with a flipped bit are added to `corrections`."""
+    slots = [
+        _read_corrected(descriptor, slot, slot + SLOT_BYTES, _FIELDS, "the checkpoint", corrections)
+        for slot in (slot_of(0), slot_of(1))
+    ]
+    return [
+        SteadyState(number, position, sequence, [SteadyStore(*store) for store in stores], boot_id)
+        for number, position, sequence, stores, boot_id in sorted(filter(None, slots), reverse=True)
+    ]
+
+
 def read_steady_state(descriptor: int) -> SteadyState | None:
     """Return the latest intact steady state, or None if none has been written."""
-    slots = (slot_of(0), slot_of(1))
-    frames = [
-        frame[0] for slot in slots if (frame := read_frame(descriptor, slot, slot + SLOT_BYTES, _FIELDS))
-    ]
-    if not frames:
+    return next(iter(read_steady_states(descriptor, [])), None)
+
+
+def read_header(descriptor: int, corrections: list[str]) -> Header | None:
+    """Return the header, or None if it is unreadable or an earlier release created the journal."""
+    fields = _read_corrected(
+        descriptor, HEADER_START, SLOTS_START, tuple[int, int], "the header", corrections
+    )
+    return None if fields is None else Header(*fields)
+
+
+def _read_corrected(
+    descriptor: int, start: int, end: int, kind: type[T], name: str, corrections: list[str]
+) -> T | None:
+    frame = read_frame(descriptor, start, end, kind)
+    if frame is None and (frame := read_frame(descriptor, start, end, kind, corrects=True)):
+        corrections.append(f"{name} at byte {start}")
+    return None if frame is None else frame[0]
+
+
+def read_unclosed(location: str) -> Unclosed | None:
+    """Return the contents of a directory's UNCLOSED, or None if it is missing or was not written whole."""
+    try:
+        with open(os.path.join(location, UNCLOSED_FILE), "rb", buffering=0) as file:
+            frame = read_frame(file.fileno(), 0, HEADER_START, tuple[int, int, int, bool], corrects=True)
+    except (FileNotFoundError, NotADirectoryError):
         return None
-    number, position, sequence, stores, boot_id = max(frames)
-    return SteadyState(number, position, sequence, [SteadyStore(*store) for store in stores], boot_id)
+    return None if frame is None else Unclosed(*frame[0])
 
 
-def read_entries(descriptor: int, state: SteadyState) -> Iterator[JournalEntry]:
-    """Yield the entries after a steady state, up to the first that is missing or torn.
-
-    Each entry follows the previous one, or is at the start of the ring if it did not fit there.
-    """
-    position, sequence = state.position, state.sequence
-    while True:
-        frames = (read_frame(descriptor, start, RING_END, JournalEntry) for start in (position, RING_START))
-        frame = next((frame for frame in frames if frame and frame[0].sequence == sequence), None)
-        if frame is None:
-            return
-        entry, position = frame
-        sequence += 1
-        yield entry
+def remove_unclosed(location: str) -> None:
+    with suppress(FileNotFoundError, NotADirectoryError):
+        os.unlink(os.path.join(location, UNCLOSED_FILE))
 
 
 def newest_meta(descriptor: int) -> bytes:
@@ -143,6 +206,30 @@ def newest_meta(descriptor: int) -> bytes:
     first = os.pread(descriptor, META.size, PAGE_HEADER_BYTES)
     second = os.pread(descriptor, META.size, page_bytes_of(first) + PAGE_HEADER_BYTES)
     return max(first, second, key=transaction_id_of)
+
+
+def valid_metas(descriptor: int, page_bytes: int) -> list[bytes]:
+    """Return the contents of those meta pages of an LMDB file that LMDB would accept."""
+    pages = [os.pread(descriptor, PAGE_HEADER_BYTES + META.size, number * page_bytes) for number in (0, 1)]
+    return [
+        meta
+        for number, page in enumerate(pages)
+        if page.startswith(meta_header(number))
+        and len(meta := page[PAGE_HEADER_BYTES:]) == META.size
+        and is_meta(meta)
+    ]
+
+
+def meta_header(number: int) -> bytes:
+    """Return the page header of the first or the second meta page."""
+    return _PAGE_HEADER.pack(number, 0, 8, 0)
+
+
+def is_meta(meta: bytes) -> bool:
+    """Return whether these are the contents of a meta page in the format of LMDB 0.9."""
+    return META.unpack(meta)[:2] == (0xBEEFC0DE, 1) and page_bytes_of(meta) in [
+        2**power for power in range(9, 17)
+    ]
 
 
 def page_bytes_of(meta: bytes) -> int:

@@ -2,192 +2,245 @@
 
 Every process that has a directory open holds a shared flock on its FORMAT file. If another process has
 it open, the page cache has survived, so the stores are intact. Otherwise the machine may have restarted or
-the disk may have been unplugged, and the first process to arrive recovers the stores. That is harmless if it
-was unnecessary. An exclusive flock on the metadata folder makes the others wait meanwhile.
+the disk may have been unplugged, and the next owner recovers the stores. That is harmless if it was
+unnecessary. An exclusive flock on the metadata folder makes the others wait meanwhile.
 
 Invariants:
- 1. No process reads a store that needs recovery, or that is being recovered.
+ 1. LMDB reads no store that needs recovery. A reader that finds one replays the journal in memory
+    (`replayed_store`), and does not hold the shared flock.
  2. Recovery can be interrupted and repeated. It replays all entries of a store in one transaction, which
     overwrites no page of the steady snapshot, and it changes the journal last.
- 3. A file that is not the store that the journal describes is left alone, for the audit to report.
+ 3. If the journal is damaged (`journal_inspection`), nothing is changed. A missing store is left to the audit.
+ 4. After a failed sync, the page cache does not show what is on disk, so only recovery can continue.
 """
 
 from __future__ import annotations
 
 import os
-from contextlib import ExitStack
-from functools import partial
-from struct import error as struct_error
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Final
 
-from streamlog.errors import ReadOnlyError, StorageError
-from streamlog.runtime import WARNING, Logger
-from streamlog.storage import filesystem
+import msgspec
+
+from streamlog.errors import ClusterLockedError, StorageError
+from streamlog.errors.wording import plural
+from streamlog.runtime import WARNING, Logger, SystemRandom
+from streamlog.storage import failed_syncs, filesystem, replacement
 from streamlog.storage import journal_format as layout
-from streamlog.storage.env import DATA_FILE, Environment
+from streamlog.storage.env import Environment
+from streamlog.storage.filesystem import DATA_FILE, FORMAT_FILE, METADATA
 from streamlog.storage.journal import Journal
-from streamlog.storage.journal_format import JOURNAL_FILE, RING_START, SteadyState, SteadyStore
+from streamlog.storage.journal_format import JOURNAL_FILE, RING_START, Header, SteadyState, SteadyStore
+from streamlog.storage.journal_inspection import Inspection, Replay, commits_since, inspect, read_newest_meta
 
 if TYPE_CHECKING:
     from streamlog.runtime import Runtime
+    from streamlog.storage.replayed_store import ReplayedStore
 
-_LastValues = dict[bytes | None, bytes | None]
-"""The last value of each changed key, or None if the key was deleted."""
 _CLEAN: Final = SteadyState(0, RING_START, 0, [])
 
 
-def enter(location: str, format_path: str, gate_path: str) -> int:
-    """Register this process as a user of a directory, recovering it first if necessary.
+class Presence(msgspec.Struct):
+    """A process's registration as a user of a directory."""
 
-    Returns:
-        The descriptor to close when the directory's stores have been closed.
+    descriptor: int
+    replayed: dict[str, ReplayedStore] = {}
+    """For a reader of a directory that needs recovery, the stores as it would leave them, by folder."""
+
+    def end(self) -> None:
+        """Call this once, when the directory's stores have been closed."""
+        for store in self.replayed.values():
+            store.release()
+        os.close(self.descriptor)
+
+
+def enter(location: str, *, read_only: bool) -> Presence:
+    """Register this process as a user of a directory. An owner first recovers it if necessary.
 
     Raises:
-        ReadOnlyError: The directory needs recovery, and this user may not write to it.
+        CorruptStoreError: The directory needs recovery, and its journal is damaged.
         StorageError: The recovery failed. It is repeated by the next call.
     """
     import fcntl
 
-    try:
-        with ExitStack() as opened, ExitStack() as gate:
-            presence = _open(opened, format_path, os.O_RDONLY)
-            is_alone: bool | None = False  # without a metadata folder, the directory is new or unusable
-            if os.path.isdir(gate_path):
-                descriptor = _open(gate, gate_path, os.O_RDONLY)
-                gate.callback(_flock, descriptor, fcntl.LOCK_UN)  # a forked child may share the descriptor
-                _flock(descriptor, fcntl.LOCK_EX)
-                _flock(presence, fcntl.LOCK_SH)  # wait for a failed or killed recovery to release its lock
-                is_alone = _flock(presence, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if is_alone is False or _recover_if_needed(location, has_lock=bool(is_alone)):
-                _flock(presence, fcntl.LOCK_SH)
-            else:
-                _flock(presence, fcntl.LOCK_UN)  # this process cannot vouch for the stores
-            opened.pop_all()
-            return presence
-    except OSError as error:
-        if isinstance(error, StorageError) or error.errno is None:
-            raise
-        raise filesystem.failed(f"open {location}", location, error) from error
+    with filesystem.translated(f"open {location}", location), ExitStack() as opened, ExitStack() as gate:
+        presence = Presence(_open(opened, os.path.join(location, FORMAT_FILE), os.O_RDONLY))
+        is_alone = _pass_gate(gate, location, presence.descriptor)
+        if is_alone and not read_only:
+            replacement.finish(location)
+            _recover(inspect(location))
+        elif read_only and (is_alone or (is_alone is None and not _was_open_since_boot(location))):
+            replacement.check_finished(location)
+            presence.replayed = _replay_in_memory(opened, inspect(location))
+        _flock(presence.descriptor, fcntl.LOCK_UN if presence.replayed else fcntl.LOCK_SH)
+        opened.pop_all()
+        return presence
+
+
+@contextmanager
+def alone_in(location: str) -> Iterator[None]:
+    """Make other processes wait before they enter a directory, whose owner's lock the caller holds.
+
+    Raises ClusterLockedError if a reader has it open, or OSError.
+    """
+    with ExitStack() as stack:
+        descriptor = _open(stack, os.path.join(location, FORMAT_FILE), os.O_RDONLY)
+        os.makedirs(os.path.join(location, METADATA), filesystem.DIRECTORY_MODE, exist_ok=True)
+        if not _pass_gate(stack, location, descriptor):
+            raise ClusterLockedError(f"{location} is open for reading", path=location)
+        yield
+
+
+def _pass_gate(stack: ExitStack, location: str, presence: int) -> bool | None:
+    """Lock the gate until `stack` ends. Return whether no other process is present, or None if that is unknown."""
+    import fcntl
+
+    gate = os.path.join(location, METADATA)
+    if not os.path.isdir(gate):
+        return False  # the directory is new or unusable
+    descriptor = _open(stack, gate, os.O_RDONLY)
+    stack.callback(_flock, descriptor, fcntl.LOCK_UN)  # a forked child may share the descriptor
+    _flock(descriptor, fcntl.LOCK_EX)
+    _flock(presence, fcntl.LOCK_SH)  # wait for a failed or killed recovery to release its lock
+    return _flock(presence, fcntl.LOCK_EX | fcntl.LOCK_NB)
+
+
+def _was_open_since_boot(location: str) -> bool:
+    """Return whether the page cache has probably survived, for a file system without locks."""
+    path = os.path.join(location, JOURNAL_FILE)
+    with ExitStack() as stack:
+        state = layout.read_steady_state(_open(stack, path, os.O_RDONLY)) if os.path.exists(path) else None
+    return state is not None and state.boot_id == filesystem.boot_id() != ""
 
 
 def open_journal(location: str, sync: str, runtime: Runtime) -> Journal:
     """Open or create the journal of a directory that this process owns and has entered. Raises StorageError."""
     path = os.path.join(location, JOURNAL_FILE)
-    try:
-        with ExitStack() as stack:
-            descriptor = _open(stack, path, os.O_RDWR | os.O_CREAT)
-            state = layout.read_steady_state(descriptor)
-            if state is None:
-                state = _CLEAN
-                try:
-                    layout.write_all(descriptor, bytes(RING_START), 0)
-                except OSError:
-                    os.unlink(path)  # a full directory can be opened only if it has no journal or a whole one
-                    raise
-                filesystem.sync_directory(location)
-            elif state.stores and all(map(partial(_is_same_store, location), state.stores)):
-                if state.boot_id != filesystem.boot_id():
-                    raise StorageError(f"{location} needs recovery; close it in all processes", path=location)
-                state = _mark_clean(location, descriptor, state)  # a takeover: the stores are intact
-            journal = Journal(path, descriptor, state, sync, runtime)
-            stack.pop_all()
-            return journal
-    except OSError as error:
-        if error.errno is None:
-            raise
-        raise filesystem.failed(f"open {path}", path, error) from error
+    with filesystem.translated(f"open {path}", path), ExitStack() as stack:
+        descriptor = _open(stack, path, os.O_RDWR | os.O_CREAT)
+        state = layout.read_steady_state(descriptor)
+        if state is None:
+            state = _CLEAN
+            try:
+                os.ftruncate(descriptor, 0)
+                layout.write_all(descriptor, bytes(RING_START), 0)
+            except OSError:
+                os.unlink(path)  # a full directory can be opened only if it has no journal or a whole one
+                raise
+            filesystem.sync_directory(location)
+        if failed_syncs.is_recorded(location):
+            if state.stores:
+                raise StorageError(
+                    f"the disk failed a sync in {location}, so it must be recovered from its journal before it "
+                    "can be written again; close it in every process, including readers, and open it again",
+                    path=location,
+                )
+            _write_journal_again(location)
+        if state.stores and all(_has_snapshot(location, store) for store in state.stores):
+            if state.boot_id != filesystem.boot_id():
+                raise StorageError(f"{location} needs recovery; close it in all processes", path=location)
+            state = _mark_clean(location, descriptor, state)  # a takeover: the stores are intact
+        header = layout.read_header(descriptor, []) or Header(SystemRandom().getrandbits(62), 0)
+        layout.write_all(descriptor, layout.framed(header), layout.HEADER_START)
+        journal = Journal(path, descriptor, header.journal_id, state, sync, runtime)
+        stack.pop_all()
+        return journal
 
 
 def sync_journal(location: str) -> None:
     """Make a directory's journaled commits durable. Any process may call this. Raises StorageError."""
     path = os.path.join(location, JOURNAL_FILE)
-    try:
-        with ExitStack() as stack:
-            filesystem.sync_data(_open(stack, path, os.O_RDONLY))
-    except (FileNotFoundError, NotADirectoryError):
-        return
-    except OSError as error:
-        raise filesystem.failed(f"sync {path}", path, error) from error
-
-
-def _recover_if_needed(location: str, has_lock: bool) -> bool:
-    """Recover a directory that no other process has open. Return False if it was only presumed intact."""
-    path = os.path.join(location, JOURNAL_FILE)
-    if not os.path.exists(path):
-        return True
-    with ExitStack() as stack:
-        is_writable = os.access(path, os.W_OK)
-        descriptor = _open(stack, path, os.O_RDWR if is_writable else os.O_RDONLY)
-        state = layout.read_steady_state(descriptor)
-        if state is None or not state.stores:
-            return True
-        if not (is_writable and has_lock) and state.boot_id and state.boot_id == filesystem.boot_id():
-            return False
-        if not is_writable:
-            raise ReadOnlyError(
-                f"{location} was not closed before the machine restarted, and must be recovered before it can "
-                "be read; open it once as a user who may write to it, or open a writable copy",
-                path=location,
-            )
-        _recover(location, descriptor, state)
-        return True
-
-
-def _recover(location: str, descriptor: int, state: SteadyState) -> None:
-    filesystem.sync_data(descriptor)  # a killed owner may have written this steady state without syncing it
-    changes: dict[str, _LastValues] = {store.name: {} for store in state.stores}
-    commits = dict.fromkeys(changes, 0)
-    for entry in layout.read_entries(descriptor, state):
-        commits[entry.store] += 1
-        changes[entry.store].update(zip(entry.changes[::2], entry.changes[1::2], strict=True))
-    found = [store for store in state.stores if _is_same_store(location, store)]
-    for store in found:
-        _restore(os.path.join(location, store.name), store, changes[store.name], commits[store.name])
-    if len(found) == len(state.stores):
-        _mark_clean(location, descriptor, state)
-    else:
-        names = ", ".join(store.name for store in state.stores if store not in found)
-        message = "%s was not closed, and these stores are missing or were changed since, so they were not recovered: %s"
-        Logger().log(WARNING, message, location, names)
-
-
-def _is_same_store(location: str, store: SteadyStore) -> bool:
-    """Return whether a store's file contains the steady snapshot."""
-    file = os.path.join(location, store.name, DATA_FILE)
-    if os.path.basename(store.name) != store.name or store.name == os.pardir or not os.path.isfile(file):
-        return False
-    with ExitStack() as stack:
-        descriptor = _open(stack, file, os.O_RDONLY)
+    with filesystem.translated(f"sync {path}", path), ExitStack() as stack:
         try:
-            newest = layout.transaction_id_of(layout.newest_meta(descriptor))
-        except struct_error:
-            return False
-        return (
-            newest >= layout.transaction_id_of(store.meta)
-            and os.fstat(descriptor).st_size >= store.file_bytes
-            and layout.root_crc(descriptor, store.meta) == store.root_crc
+            descriptor = _open(stack, path, os.O_RDONLY)
+        except (FileNotFoundError, NotADirectoryError):
+            return
+        failed_syncs.sync(descriptor, location)
+
+
+def _replay_in_memory(stack: ExitStack, found: Inspection) -> dict[str, ReplayedStore]:
+    """Return the stores of a directory that needs recovery, or none if it does not."""
+    found.check()
+    if not found.needs_recovery:
+        return {}
+    from streamlog.storage.replayed_store import ReplayedStore
+
+    stores = {}
+    for name in filesystem.store_names(found.location):
+        file = os.path.join(found.location, name, DATA_FILE)
+        if replay := found.replays.get(name):
+            _warn_of_discarded(found, replay, "not showing")
+            stores[name] = ReplayedStore(file, replay.steady.meta, replay.changes, replay.commits)
+        elif (meta := read_newest_meta(file)) and layout.is_meta(meta):
+            stores[name] = ReplayedStore(file, meta, {}, 0)
+        else:
+            continue  # LMDB says what is wrong with it
+        stack.callback(stores[name].release)
+    return stores
+
+
+def _recover(found: Inspection) -> None:
+    """Recover a directory that no other process has open."""
+    found.check()
+    location, state = found.location, found.state
+    if state is None or not state.stores:
+        return
+    for part in found.corrections:
+        Logger().log(
+            WARNING, "%s: corrected a flipped bit in %s of the journal; check the disk", location, part
         )
+    if failed_syncs.is_recorded(location):
+        failed_syncs.write_again(os.path.join(location, JOURNAL_FILE))
+    with ExitStack() as stack:
+        descriptor = _open(stack, os.path.join(location, JOURNAL_FILE), os.O_RDWR)
+        failed_syncs.sync(descriptor, location)  # a killed owner may have left this steady state unsynced
+        for replay in found.replays.values():
+            _warn_of_discarded(found, replay, "rolling back")
+            apply_replay(os.path.join(location, replay.steady.name), replay)
+        failed_syncs.forget(location)
+        if found.absent:
+            message = "%s was not closed, and these stores are missing, so they were not recovered: %s"
+            Logger().log(WARNING, message, location, ", ".join(found.absent))
+        else:
+            _mark_clean(location, descriptor, state)
 
 
-def _restore(path: str, store: SteadyStore, changes: _LastValues, commits: int) -> None:
-    """Return a store to its steady snapshot, and apply the changes of the later commits."""
+def _warn_of_discarded(found: Inspection, replay: Replay, action: str) -> None:
+    if replay.discarded_commits > found.expected_discards:
+        path, commits = (
+            os.path.join(found.location, replay.steady.name),
+            plural(replay.discarded_commits, "commit"),
+        )
+        message = "%s: %s the last %s, which the journal lacks, as after a power failure"
+        Logger().log(WARNING, message, path, action, commits)
+
+
+def _has_snapshot(location: str, store: SteadyStore) -> bool:
+    return commits_since(os.path.join(location, store.name, DATA_FILE), store) is not None
+
+
+def apply_replay(path: str, replay: Replay) -> None:
+    """Return the store in `path` to its steady snapshot, and apply the changes of the later commits."""
+    steady = replay.steady.meta
+    page_bytes = layout.page_bytes_of(steady)
+    is_suspect = failed_syncs.is_recorded(path)
     with ExitStack() as stack:
         descriptor = _open(stack, os.path.join(path, DATA_FILE), os.O_RDWR)
-        newest = layout.newest_meta(descriptor)
-        if not changes and newest == store.meta:
+        metas = layout.valid_metas(descriptor, page_bytes)
+        if (
+            not (replay.changes or replay.stored_commits or is_suspect)
+            and len(metas) == 2
+            and steady in metas
+        ):
             return
-        lost = layout.transaction_id_of(newest) - layout.transaction_id_of(store.meta) - commits
-        if lost > 1:  # one may be a large commit that was in progress
-            message = "%s: rolling back the last %d commits, which are missing from the journal, as after a power failure"
-            Logger().log(WARNING, message, path, lost)
-        for page, meta in enumerate(layout.meta_pages_of(store.meta)):
-            position = page * layout.page_bytes_of(store.meta) + layout.PAGE_HEADER_BYTES
-            layout.write_all(descriptor, meta, position)
+        for page, meta in enumerate(layout.meta_pages_of(steady)):
+            layout.write_all(descriptor, layout.meta_header(page) + meta, page * page_bytes)
+    failed_syncs.forget(path)  # the steady snapshot was synced before, and all later pages are written anew
     environment = Environment.open(path, sync="off", allow_network_fs=True)
     try:
         transaction = environment.write()
-        for key, value in changes.items():
-            assert key is not None
+        for key, value in replay.changes.items():
             if value is None:
                 transaction.delete(key)
             else:
@@ -197,16 +250,25 @@ def _restore(path: str, store: SteadyStore, changes: _LastValues, commits: int) 
         environment.close()
 
 
+def _write_journal_again(location: str) -> None:
+    failed_syncs.write_again(os.path.join(location, JOURNAL_FILE))
+    failed_syncs.forget(location)
+
+
 def _mark_clean(location: str, descriptor: int, state: SteadyState) -> SteadyState:
     """Sync the stores, and record that none of them needs recovery."""
-    filesystem.sync_data(descriptor)  # the older slot may be overwritten only once the newer one is durable
+    failed_syncs.sync(
+        descriptor, location
+    )  # the older slot may be overwritten only once the newer is durable
     for store in state.stores:
+        folder = os.path.join(location, store.name)
         with ExitStack() as stack:
-            filesystem.sync_data(_open(stack, os.path.join(location, store.name, DATA_FILE), os.O_RDONLY))
+            failed_syncs.sync(_open(stack, os.path.join(folder, DATA_FILE), os.O_RDONLY), location, folder)
     clean = SteadyState(state.number + 1, RING_START, 0, [])
     layout.write_all(descriptor, layout.NO_FRAME, 0)
     layout.write_all(descriptor, layout.framed(clean), layout.slot_of(clean.number))
-    filesystem.sync_data(descriptor)
+    failed_syncs.sync(descriptor, location)
+    layout.remove_unclosed(location)
     return clean
 
 

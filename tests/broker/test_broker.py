@@ -212,7 +212,7 @@ def test_cleaner_checkpoint_trim_and_unknown_requests(cluster: BrokerCluster) ->
 # -- the broker's thread -------------------------------------------------------------------------------------
 
 
-def test_sync_off_flushes_after_flush_ms_and_retries_on_failure(tmp_path: Path) -> None:
+def test_sync_off_flushes_after_flush_ms_and_never_retries_a_failure(tmp_path: Path) -> None:
     cluster = opened(tmp_path / "off", flush_ms=1)
     cluster.create_topic("t", 1, 1, {})
     broker, calls = cluster.broker, []
@@ -231,10 +231,10 @@ def test_sync_off_flushes_after_flush_ms_and_retries_on_failure(tmp_path: Path) 
         now_ms = broker.runtime.clock.monotonic_ms() + 1_000
         calls.clear()
         broker.flushing.deadline_ms = 1
-        assert broker.serve(now_ms) == now_ms + 500 and isinstance(broker.flushing.error, StorageError)
-        assert broker.flushing.deadline_ms == 1, "it is still to be synced"
+        broker.serve(now_ms)
+        assert isinstance(broker.flushing.error, StorageError)
         broker.serve(now_ms + 500)
-        assert len(calls) == 2 and broker.flushing.deadline_ms is None and broker.flushing.error is None
+        assert len(calls) == 1 and broker.flushing.deadline_ms is None
     cluster.close()
 
 

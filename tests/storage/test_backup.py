@@ -16,33 +16,24 @@ from streamlog.errors import (
     StreamlogTimeoutError,
 )
 from streamlog.storage import backup, env
-from streamlog.storage.backup import consistent_snapshots, copy_into
+from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.env import Environment, Snapshot
 
 
-class FailingEngine:
-    def copy(self, path: str, compact: bool, txn: object) -> None:
-        Path(path, "data.mdb").write_bytes(b"half")
-        error = lmdb.Error("mdb_env_copy2")
+def test_backup_to_a_full_disk_raises_disk_full_error_and_leaves_nothing(
+    environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def fill_disk(*_: object) -> None:
+        error = lmdb.Error("mdb_put")
         error.code = 28  # type: ignore[misc]
         raise error
 
-
-def test_a_failed_copy_leaves_nothing(tmp_path: Path) -> None:
-    with pytest.raises(lmdb.Error):
-        copy_into(FailingEngine(), tmp_path / "new", "data.mdb")
-    assert list(tmp_path.iterdir()) == []
-    with pytest.raises(lmdb.Error):
-        copy_into(FailingEngine(), tmp_path, "data.mdb")
-    assert list(tmp_path.iterdir()) == []
-
-
-def test_backup_to_a_full_disk_raises_disk_full_error(
-    environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(Environment, "_live_engine", lambda self: FailingEngine())
-    with pytest.raises(DiskFullError):
-        environment.backup(tmp_path / "copy")
+    monkeypatch.setattr(backup, "_put_all", fill_disk)
+    (tmp_path / "empty").mkdir()
+    for name in ("new", "empty"):
+        with pytest.raises(DiskFullError):
+            environment.backup(tmp_path / name)
+    assert not (tmp_path / "new").exists() and list((tmp_path / "empty").iterdir()) == []
 
 
 def test_nothing_is_overwritten(environment: Environment, tmp_path: Path) -> None:
@@ -52,14 +43,9 @@ def test_nothing_is_overwritten(environment: Environment, tmp_path: Path) -> Non
     assert (tmp_path / "data.mdb").read_bytes() == b"precious"
 
 
-@pytest.mark.parametrize("copies_snapshots", [True, False])
-def test_snapshot_is_copied_with_any_lmdb_build(
-    environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, copies_snapshots: bool
+def test_snapshot_is_copied_in_several_transactions(
+    environment: Environment, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The system liblmdb cannot copy a snapshot, so the data is rewritten in several transactions."""
-    if copies_snapshots and not env.COPIES_SNAPSHOTS:
-        pytest.skip("this build of lmdb cannot")
-    monkeypatch.setattr(env, "COPIES_SNAPSHOTS", copies_snapshots)
     monkeypatch.setattr(backup, "COMMIT_EVERY_BYTES", 50_000)
     stored = {b"%03d" % number: b"v" * number * 20 for number in range(300)}
     for round_number in range(2):  # overwriting leaves free pages
@@ -86,7 +72,6 @@ def test_failed_snapshot_rewrite_leaves_nothing(
     transaction = environment.write()
     transaction.put(b"k", b"v" * (1 << 20))
     transaction.commit()
-    monkeypatch.setattr(env, "COPIES_SNAPSHOTS", False)
     monkeypatch.setattr(env, "MAP_BYTES", (1 << 16,))
     with environment.snapshot() as snapshot, pytest.raises(StoreFullError, match="copy"):
         environment.backup(tmp_path / "copy", snapshot)

@@ -20,7 +20,6 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.errors import (
     CorruptStoreError,
     DiskFullError,
-    ReadOnlyError,
     ReentrantCallError,
     StreamlogError,
 )
@@ -28,6 +27,7 @@ from streamlog.runtime import ThreadedRuntime
 from streamlog.storage import durable_snapshots, filesystem, journal, journal_format, log, recovery
 from streamlog.storage.env import Environment, WriteTransaction, verify_file
 from streamlog.storage.journal import Journal
+from streamlog.storage.journal_inspection import inspect
 from tests.waiting import until
 
 MODES = ("full", "normal")
@@ -101,7 +101,7 @@ def torn(request, path):
 
 
 @pytest.mark.parametrize("options", [{}, {"mode": "r"}, {"sync": "off"}, {"disk_bytes_max": 2**24}])
-def test_first_process_recovers_a_torn_store(torn, options):
+def test_first_process_reads_all_of_a_torn_store(torn, options):
     copy, values = torn
     assert values_in(copy, **options) == values
     with streamlog.open(copy, mode="r") as reader:
@@ -122,13 +122,6 @@ def test_interrupted_recovery_is_repeated(torn, monkeypatch):
         with pytest.raises(SystemExit):
             streamlog.open(copy)
     assert values_in(copy) == values
-
-
-def test_reader_that_may_not_write_gets_advice_after_a_restart(torn, monkeypatch):
-    monkeypatch.setattr(filesystem, "boot_id", lambda: "another boot")
-    monkeypatch.setattr(recovery.os, "access", lambda path, mode: not str(path).endswith("JOURNAL"))
-    with pytest.raises(ReadOnlyError, match="open it once as a user who may write"):
-        streamlog.open(torn[0], mode="r")
 
 
 @pytest.mark.parametrize("folder", ["broker-0", "metadata"])
@@ -193,15 +186,6 @@ def test_foreign_store_is_not_overwritten(torn, tmp_path):
     with pytest.raises(CorruptStoreError):
         streamlog.open(torn[0])
     assert (torn[0] / DATA).read_bytes() == foreign
-
-
-def test_commits_after_a_corrupt_entry_are_rolled_back_with_a_warning(path, caplog):
-    with opened(path) as cluster:
-        send(cluster, b"first", b"second", b"third")
-        copy = copy_of(cluster)
-    (copy / "JOURNAL").write_bytes((copy / "JOURNAL").read_bytes().replace(b"second", b"Second"))
-    assert values_in(copy) == [b"first"]
-    assert "rolling back the last 2 commits" in caplog.text
 
 
 KILLED = """
@@ -313,7 +297,7 @@ def recovered_copy(environment):
     """Copy an open store and its journal, recover the copy, and return the store's new folder."""
     original = Path(environment.location).parent
     copy = shutil.copytree(original, original / "copy")
-    recovery._recover_if_needed(str(copy), has_lock=True)
+    recovery._recover(inspect(str(copy)))
     return copy / "store"
 
 
@@ -352,13 +336,17 @@ def test_recovery_that_only_rolls_back_leaves_valid_meta_pages(lone_store, extra
     ],
     ids=lambda changes: f"{len(changes)}x{len(changes[-1])}",
 )
-def test_c_extension_writes_the_same_entries_as_python(lone_store, changes):
+@pytest.mark.parametrize(
+    ("is_synced", "steady_number"), [(True, 127), (False, 128), (True, 2**16), (False, 2**32)]
+)
+def test_c_extension_writes_the_same_entries_as_python(lone_store, changes, is_synced, steady_number):
     own_journal = lone_store.journal
     with own_journal.lock:
         assert own_journal._prepare(100_000)
+        own_journal.is_synced, own_journal.steady_number = is_synced, steady_number
         position, expected = (
             own_journal.position,
-            journal_format.framed((own_journal.sequence, "store", changes)),
+            journal_format.framed((own_journal.sequence, "store", changes, is_synced, steady_number)),
         )
         assert speedups.append_entry(own_journal, lone_store.journaled, changes)
         assert os.pread(own_journal.descriptor, own_journal.position - position, position) == expected
@@ -588,3 +576,12 @@ def test_steady_state_of_the_most_stores_fits_in_a_slot():
     store = journal_format.SteadyStore("broker-99999", bytes(journal_format.META.size), 2**32 - 1, 2**50)
     state = journal_format.SteadyState(2**60, 2**30, 2**62, [store] * journal_format.STORES_MAX, "x" * 36)
     assert len(journal_format.framed(state)) <= journal_format.SLOT_BYTES
+
+
+def test_pinned_pages_are_bounded_when_checkpoints_are_slow(path, monkeypatch):
+    monkeypatch.setattr(journal, "CHECKPOINT_COMMITS", 40)
+    monkeypatch.setattr(Journal, "_wake_service", lambda self: None)
+    with opened(path, sync="normal") as cluster:
+        send(cluster, *[bytes(100)] * 1_000)
+        stats = backend_of(cluster).broker.environment.stats()
+    assert stats.file_bytes - stats.live_bytes < 80 * 10 * 4096

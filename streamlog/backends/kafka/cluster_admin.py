@@ -239,6 +239,9 @@ class KafkaAdmin:
             "see log.retention.check.interval.ms and log.cleaner.backoff.ms",
         )
 
+    def compact(self, *_: object) -> NoReturn:
+        self.clean()
+
     def backup(self, *_: object) -> NoReturn:
         self._unsupported(
             "cannot be backed up as files", "replicate it, or copy its topics with streamlog.mirror"

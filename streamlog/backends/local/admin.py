@@ -106,6 +106,9 @@ class LocalAdmin(DirectoryAdmin):
     def clean(self) -> CleanerReport:
         return self._backend.housekeeping.run_now()
 
+    def compact(self, topic: str) -> CleanerReport:
+        return self._backend.housekeeping.compact(topic)
+
     # -- brokers ---------------------------------------------------------------------------------------------
 
     @cached_property

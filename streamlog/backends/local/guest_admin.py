@@ -52,6 +52,12 @@ class GuestAdmin(StoredAdmin):
         report: CleanerReport = self._backend.call("clean", returns=CleanerReport, timeout_ms=CLEAN_MS_MAX)
         return report
 
+    def compact(self, topic: str) -> CleanerReport:
+        report: CleanerReport = self._backend.call(
+            "compact", topic, returns=CleanerReport, timeout_ms=CLEAN_MS_MAX
+        )
+        return report
+
     @cached_property
     def _control(self) -> GuestBrokerControl:
         return GuestBrokerControl(self._backend, self)

@@ -56,7 +56,8 @@ class ReaderAdmin(StoredAdmin):
         self._backend.refuse_write("administering the cluster")
 
     # `ReaderCluster` rejects these first, with a message that names the operation.
-    clean = add_broker = reassign = elect_leaders = alter_config = listen = alter_client_quotas = _reject
+    clean = compact = add_broker = reassign = elect_leaders = _reject
+    alter_config = listen = alter_client_quotas = _reject
 
 
 class ReaderClients:

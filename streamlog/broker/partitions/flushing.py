@@ -8,7 +8,7 @@ A sync covers the whole environment, so the earliest deadline of any partition a
 Invariants:
  1. While any data is unsynced, there is a deadline. It is no later than the time of the first unsynced
     commit plus the shortest flush interval of any partition written since then.
- 2. A failed sync keeps its deadline and is retried. The error is kept until a sync succeeds.
+ 2. A failed sync is never retried. The store then refuses all writes, and `close` raises.
 
 Source: Kafka `UnifiedLog.append` (flush.messages counts records since the log's last flush),
 `LogManager.flushDirtyLogs`.
@@ -25,6 +25,7 @@ from streamlog.broker.turns.turn import Turn
 from streamlog.config import TopicConfig
 from streamlog.config.option_rules import INT64_MAX
 from streamlog.errors import StorageError, StreamlogError
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -95,21 +96,20 @@ class Flushing:
 
     def flush(self) -> bool:
         """Sync the committed data to disk, and return whether that succeeded."""
-        deadline_ms, self.deadline_ms = self.deadline_ms, None
+        self.deadline_ms = None
         self.is_due = self.is_needed
         ends = None if self.ends is None else self.ends()
         begun_us = self._clock.monotonic_us()
         try:
             self._environment.sync()
-            self.error = None
             if ends is not None:
                 self.synced_ends.update(ends)
             if self.times is not None:
                 self.times.update((self._clock.monotonic_us() - begun_us) / 1_000)
         except StorageError as error:
-            self.error = error  # the sync is retried, and `close` raises if it still fails
-            self.deadline_ms = deadline_ms
-            self.is_due = self.has_topic_rules
+            if self.error is None:
+                Logger().log(WARNING, "%s", error)
+            self.error = error
         except StreamlogError:
             pass  # the environment was closed in the meantime, which synced it
         return self.error is None

@@ -76,7 +76,7 @@ def _partial_copies(copy: Path) -> list[Path]:
 
 
 def _abort(copy: Path, exit_code: int, terminal: Terminal) -> None:
-    """Delete the partial copy and exit immediately. LMDB's copy can only be stopped by exiting."""
+    """Delete the partial copy and exit immediately, which stops the thread that is copying."""
     import shutil
 
     for partial in _partial_copies(copy):

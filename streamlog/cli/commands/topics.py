@@ -1,9 +1,10 @@
-"""`streamlog topics create|list|describe|delete|alter`."""
+"""`streamlog topics create|list|describe|delete|alter|delete-records|compact`."""
 
 from __future__ import annotations
 
 import argparse
 import sys
+from collections.abc import Callable
 from typing import Any
 
 from streamlog.cli.arguments import (
@@ -12,19 +13,24 @@ from streamlog.cli.arguments import (
     add_config,
     add_family,
     add_kafka_config,
+    add_partition,
     add_replication,
     add_sync,
     whole,
 )
 from streamlog.cli.failures import CommandError, UsageError
-from streamlog.cli.opening import is_url, reading, reject_internal, topic_of, writing
+from streamlog.cli.opening import is_url, partitions_of, reading, reject_internal, topic_of, writing
+from streamlog.cli.records.offsets import END_HELP, Start, parse_end
 from streamlog.cli.terminal import Terminal, show, size
-from streamlog.client.cluster.internals import backend_of
-from streamlog.client.cluster.topic import Topic, record_counts
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import admin_of, backend_of
+from streamlog.client.cluster.topic import Partition, Topic, record_counts
 from streamlog.errors import TopicAuthorizationError
 from streamlog.errors.wording import plural
+from streamlog.record import TopicPartition
 
 CONFIG_HELP = "a Kafka topic option, such as retention.ms=3600000 (may be repeated)"
+BEFORE_HELP = f"latest (keep none), {END_HELP}"
 ESTIMATES = (
     "streamlog: Kafka reports no sizes, and the record counts are offset ranges, which include transaction "
     "markers and compacted records"
@@ -33,7 +39,7 @@ ESTIMATES = (
 
 def add_parser(commands: Commands) -> None:
     """Add `topics` and its subcommands."""
-    topics = add_family(commands, "topics", "create, list, describe, delete and alter topics")
+    topics = add_family(commands, "topics", "create, list, describe, delete, alter and compact topics")
     create = add_command(topics, "create", run_create, "create topics, and the data directory if needed")
     create.add_argument("topics", metavar="TOPIC", nargs="+")
     create.add_argument(
@@ -59,12 +65,7 @@ def add_parser(commands: Commands) -> None:
     delete = add_command(topics, "delete", run_delete, "delete topics and their records")
     delete.add_argument("topics", metavar="TOPIC", nargs="+")
     delete.add_argument("--if-exists", action="store_true", help="do not fail if a topic does not exist")
-    delete.add_argument(
-        "--yes",
-        "-y",
-        action="store_true",
-        help="do not ask for confirmation (implied when not on a terminal)",
-    )
+    _add_yes(delete)
     add_sync(delete)
 
     alter = add_command(topics, "alter", run_alter, "add partitions or change topic options")
@@ -85,8 +86,38 @@ def add_parser(commands: Commands) -> None:
         help="reset an option to its default (may be repeated)",
     )
     add_sync(alter)
+
+    trim = add_command(topics, "delete-records", run_delete_records, "delete the oldest records of a topic")
+    trim.add_argument("topic", metavar="TOPIC")
+    trim.add_argument(
+        "--before",
+        required=True,
+        type=_first_kept,
+        metavar="POSITION",
+        help=f"the first record to keep: {BEFORE_HELP}",
+    )
+    add_partition(trim)
+    _add_yes(trim)
+    add_sync(trim)
+
+    compact = add_command(topics, "compact", run_compact, "compact topics now, up to their newest records")
+    compact.add_argument("topics", metavar="TOPIC", nargs="+")
+    add_sync(compact)
     for parser in topics.choices.values():
         add_kafka_config(parser)
+
+
+def _add_yes(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--yes",
+        "-y",
+        action="store_true",
+        help="do not ask for confirmation (implied when not on a terminal)",
+    )
+
+
+def _first_kept(text: str) -> Start:
+    return Start(text) if text == "latest" else parse_end(text)
 
 
 def run_create(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -248,14 +279,8 @@ def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
             if name in cluster.topics or not arguments.if_exists
         ]
         topics = [topic_of(cluster, name, arguments.dir, suggest_create=False) for name in names]
-        if (
-            topics
-            and not arguments.yes
-            and sys.stdin.isatty()
-            and sys.stderr.isatty()
-            and not _confirmed(topics, arguments)
-        ):
-            raise CommandError("nothing was deleted")
+        if topics:
+            _confirm(arguments, lambda: _with_counts(topics, arguments))
         for topic in topics:
             topic.delete()
             if not terminal.json and not terminal.quiet:
@@ -265,12 +290,74 @@ def run_delete(arguments: argparse.Namespace, terminal: Terminal) -> int:
     return 0
 
 
-def _confirmed(topics: list[Topic], arguments: argparse.Namespace) -> bool:
+def _with_counts(topics: list[Topic], arguments: argparse.Namespace) -> str:
     counts = {topic.name: sum(_record_counts(topic, arguments).values()) for topic in topics}
-    what = ", ".join(f"{name} ({plural(count, 'record')})" for name, count in counts.items())
-    sys.stderr.write(f"Permanently delete {what}? [y/N] ")
+    return ", ".join(f"{name} ({plural(count, 'record')})" for name, count in counts.items())
+
+
+def _confirm(arguments: argparse.Namespace, describe: Callable[[], str]) -> None:
+    """On a terminal, ask before deleting. Raises CommandError if the user declines."""
+    if arguments.yes or not (sys.stdin.isatty() and sys.stderr.isatty()):
+        return
+    sys.stderr.write(f"Permanently delete {describe()}? [y/N] ")
     sys.stderr.flush()
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+    if sys.stdin.readline().strip().lower() not in ("y", "yes"):
+        raise CommandError("nothing was deleted")
+
+
+def run_delete_records(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with writing(arguments) as cluster:
+        topic = topic_of(cluster, arguments.topic, arguments.dir, suggest_create=False)
+        partitions = [topic[number] for number in partitions_of(topic, arguments.partition)]
+        targets = [_offset_of(cluster, partition, arguments.before) for partition in partitions]
+        total = sum(
+            max(0, end - partition.log_start_offset)
+            for partition, end in zip(partitions, targets, strict=True)
+        )
+        _confirm(arguments, lambda: f"{plural(total, 'offset')} of {topic.name}")
+        rows = [
+            (partition.number, partition.log_start_offset, partition.delete_records(offset))
+            for partition, offset in zip(partitions, targets, strict=True)
+        ]
+    if terminal.json:
+        terminal.document(
+            [
+                {"partition": number, "previous_log_start_offset": old, "log_start_offset": new}
+                for number, old, new in rows
+            ]
+        )
+    elif not terminal.quiet:
+        terminal.table(("partition", "previous start offset", "start offset"), rows)
+    return 0
+
+
+def _offset_of(cluster: Cluster, partition: Partition, position: Start) -> int:
+    end = partition.high_watermark
+    if position.kind == "timestamp":
+        name = TopicPartition(partition.topic, partition.number)
+        with cluster.consumer() as consumer:
+            found = consumer.offsets_for_times({name: position.number})[name]
+        return end if found is None else found.offset
+    if position.kind == "offset" and position.number > end:
+        raise CommandError(
+            f"{partition.topic}-{partition.number} ends at offset {end}, before --before {position.number}; nothing "
+            "was deleted; choose partitions with --partition, or use --before latest"
+        )
+    return position.number if position.kind == "offset" else end
+
+
+def run_compact(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    with writing(arguments) as cluster:
+        topics = [topic_of(cluster, name, arguments.dir, suggest_create=False) for name in arguments.topics]
+        freed = {
+            topic.name: max(0, admin_of(cluster).compact(topic.name).compacted_bytes) for topic in topics
+        }
+    if terminal.json:
+        terminal.document([{"topic": name, "freed_bytes": count} for name, count in freed.items()])
+    elif not terminal.quiet:
+        for name, count in freed.items():
+            terminal.line(f"compacted topic {name}: {size(count)} freed")
+    return 0
 
 
 def run_alter(arguments: argparse.Namespace, terminal: Terminal) -> int:

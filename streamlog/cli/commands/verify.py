@@ -18,7 +18,7 @@ from streamlog.runtime.clock import SystemClock
 DESCRIPTION = """\
 Checks the CRC, header, offsets and timestamps of every batch, and each checkpoint against its log.
 Also rebuilds topic and group metadata from the logs and compares it with the stored state.
-Nothing is modified. Database pages are not checked while another process owns the directory.
+Nothing is modified. The journal and database pages are not checked while another process owns the directory.
 
 Exits with code 0 if no problems are found, or 4 otherwise."""
 
@@ -113,12 +113,13 @@ def _show(report: Any, elapsed_ms: int, directory: str, terminal: Terminal) -> N
             f"{plural(len(report.orphans), 'log')} of deleted topics pending removal (not an error)"
         )
     if report.owner_pid is not None:
-        terminal.line(f"database pages were not checked because process {report.owner_pid} owns {directory}")
+        terminal.line(
+            f"the journal and database pages were not checked because process {report.owner_pid} owns {directory}"
+        )
     if report.is_sound:
         terminal.line(f"{directory} is OK: checked {checked}")
     else:
         terminal.line(
             f"{directory} is corrupt: found {plural(len(report.problems), 'problem')} in {checked}. "
-            "Unaffected records remain readable; to recover, replace the directory with a copy made by "
-            "`streamlog backup`"
+            "Unaffected records remain readable; to return to a backup, run `streamlog restore`"
         )

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.cluster.options import topic_overrides
 
 if TYPE_CHECKING:
+    from streamlog.client.admin import Admin
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
@@ -21,6 +22,11 @@ if TYPE_CHECKING:
 def backend_of(cluster: Cluster) -> Backend:
     """Return the cluster's backend."""
     return cluster._backend
+
+
+def admin_of(cluster: Cluster) -> Admin:
+    """Return the operations on the cluster as a whole."""
+    return cluster._admin
 
 
 def runtime_of(cluster: Cluster) -> Runtime:

@@ -69,9 +69,7 @@ def backup_environments(
     copy = ClusterDirectory.open(partial, allow_network_fs=True, written_by=directory.format.written_by)
     try:
         try:
-            targets = {copy.broker_path(number): store for number, store in sorted(brokers.items())}
-            targets[copy.metadata_path] = metadata
-            _copy_instant(directory, sorted(brokers), faults, targets)
+            copy_stores(directory, brokers, faults, metadata, copy.location)
         finally:
             copy.close()
         (partial / "LOCK").unlink(missing_ok=True)
@@ -107,13 +105,17 @@ def _brokers_with_data(directory: ClusterDirectory) -> set[int]:
     return {broker for broker in directory.brokers() if has_data(directory.broker_path(broker))}
 
 
-def _copy_instant(
+def copy_stores(
     directory: ClusterDirectory,
-    brokers: list[int],
+    stores: Mapping[int, Environment],
     faults: Mapping[int, Fault],
-    targets: dict[str, Environment],
+    metadata: Environment,
+    folder: str,
 ) -> None:
-    snapshots = consistent_snapshots(list(targets.values()))
+    """Copy all stores into `folder`, as they are at one instant. Raises StorageError or ClosedError."""
+    brokers = sorted(stores)
+    environments = [*(stores[number] for number in brokers), metadata]
+    snapshots = consistent_snapshots(environments)
     try:
         audit = audit_snapshots(directory, brokers, snapshots, faults)
         if audit.faults:
@@ -123,8 +125,8 @@ def _copy_instant(
             raise ClosedError(
                 f"brokers {sorted(missing)} were added to {directory.location} while the backup was starting"
             )
-        for (target, environment), snapshot in zip(targets.items(), snapshots, strict=True):
-            environment.backup(target, snapshot)
+        for environment, snapshot in zip(environments, snapshots, strict=True):
+            environment.backup(os.path.join(folder, os.path.basename(environment.location)), snapshot)
             snapshot.close()  # close it early, since an open snapshot prevents reuse of freed pages
     finally:
         for snapshot in snapshots:

@@ -143,8 +143,12 @@ class ClusterReader:
             return Stores(owner.metadata.environment, brokers, owner.incarnation)
         for attempt in range(ATTEMPTS_MAX):
             try:
+                self.directory.refresh()
                 is_final = attempt + 1 == ATTEMPTS_MAX or self.owner() is None
                 return open_stores(self.directory, self.given_config, skips_corrupt=is_final)
+            except ClosedError:  # an owner has begun to recover the stores
+                if attempt + 1 == ATTEMPTS_MAX:
+                    raise
             except (CorruptStoreError, NotAStreamlogDirectoryError):
                 # The owner may still be creating its files, or may have allocated pages without writing them
                 # yet.

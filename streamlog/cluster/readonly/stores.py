@@ -7,6 +7,7 @@ the metadata log into a cluster image, which a reader does whenever that log has
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping, Sequence
 
 from streamlog.broker.controller.metadata import METADATA_LOG_ID, fold_image
@@ -120,8 +121,11 @@ def open_stores(directory: ClusterDirectory, config: ClusterConfig, *, skips_cor
     opened: list[Environment] = []
 
     def open_one(path: str) -> Environment:
+        replayed = directory.replayed.get(os.path.basename(path))
         opened.append(
-            Environment.open(
+            Environment.of_replayed(path, replayed)
+            if replayed
+            else Environment.open(
                 path, read_only=True, max_readers=config.max_readers, allow_network_fs=config.allow_network_fs
             )
         )
@@ -134,7 +138,9 @@ def open_stores(directory: ClusterDirectory, config: ClusterConfig, *, skips_cor
         brokers, unopened = open_existing(directory, directory.brokers(), open_one)
         if unopened and not (brokers and skips_corrupt):
             raise CorruptStoreError(Audit(unopened).describe(), path=directory.location)
-        stores = Stores(metadata, brokers, None, can_register_reader(directory.metadata_path))
+        stores = Stores(
+            metadata, brokers, None, bool(directory.replayed) or can_register_reader(directory.metadata_path)
+        )
         stores.unopened, stores.opened_commit = unopened, commit
         return stores
     except BaseException:

@@ -1,7 +1,7 @@
 """Verify a cluster directory: check every batch, index and checkpoint, and the state derived from logs.
 
     stores      missing, stale and foreign stores, and in-sync replicas that lack records (`store_audit`)
-    files       LMDB's own pages (`lmdb verify`), only if the directory has no owner
+    files       the journal, and LMDB's own pages (`lmdb verify`), only if the directory has no owner
     logs        `storage.verification` on each environment; the metadata log maps logs to partitions
     folds       the cluster image and the groups, replayed both from the start of their logs and from
                 their checkpoints; the results must be equal
@@ -13,7 +13,8 @@ problem: it is left by a deletion that is in progress or was interrupted, and th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from itertools import islice, pairwise
 from pathlib import Path
 from typing import Final
@@ -37,9 +38,12 @@ from streamlog.errors import ClosedError, CorruptRecordError, CorruptStoreError,
 from streamlog.record import TopicPartition
 from streamlog.runtime import new_lock
 from streamlog.storage import log
-from streamlog.storage.directory import BROKER_PREFIX, METADATA
+from streamlog.storage.directory import absolute
 from streamlog.storage.env import Environment, verify_file
+from streamlog.storage.filesystem import BROKER_PREFIX, METADATA, translated
 from streamlog.storage.fold_checkpoints import load_fold
+from streamlog.storage.journal_format import JOURNAL_FILE
+from streamlog.storage.journal_inspection import inspect
 from streamlog.storage.keys import CheckpointKind
 from streamlog.storage.verification import (
     NO_OFFSET,
@@ -106,16 +110,24 @@ def verify_directory(
 
     Raises NotAStreamlogDirectoryError and the other errors of opening a directory.
     """
+    with ExitStack() as stack:
+        try:
+            reader = stack.enter_context(private_reader(path))
+        except CorruptStoreError as error:
+            problem = Problem(0, NO_OFFSET, "the directory cannot be opened", actual=str(error))
+            return DirectoryReport(absolute(path), problems=[problem])
+        return verify_cluster(reader, progress, check_files=check_files)
+
+
+@contextmanager
+def private_reader(path: Path | str) -> Iterator[ClusterReader]:
+    """Open a directory that is not open in this process for reading."""
     lock = new_lock()
     reader = ClusterReader(Path(path), ClusterConfig.from_options({}), lambda: None, lock)
     try:
-        try:
-            with lock:
-                reader.open()
-        except CorruptStoreError as error:
-            problem = Problem(0, NO_OFFSET, "the directory cannot be opened", actual=str(error))
-            return DirectoryReport(reader.directory.location, problems=[problem])
-        return verify_cluster(reader, progress, check_files=check_files)
+        with lock:
+            reader.open()
+        yield reader
     finally:
         with lock:
             reader.close()
@@ -229,7 +241,10 @@ class _Verification:
         """Return the environments with corrupt pages. Reading those through LMDB could crash the process."""
         self._report.files_checked = True
         broken: dict[str, None] = {}
+        replayed = self._check_journal()
         for environment in (self._stores.metadata, *self._stores.brokers.values()):
+            if environment.path.name in replayed:
+                continue  # recovery discards its latest pages, and `check_structure` reads the others safely
             self._report_progress("files", environment.path.name)
             commit = visible_commit(environment)
             problems = verify_file(environment.path)
@@ -243,6 +258,18 @@ class _Verification:
                 broken[environment.path.name] = None
                 self._add_problem(environment.path.name, 0, "the data file is corrupt", actual=text)
         return broken
+
+    def _check_journal(self) -> list[str]:
+        """Report damage to the journal, and return the stores that are read through it."""
+        directory = self._reader.directory
+        with translated(f"read the journal of {directory.location}", directory.location):
+            found = inspect(directory.location)
+        if self._reader.owner() is None:  # otherwise it may have been written meanwhile
+            if found.damage:
+                self._add_problem(JOURNAL_FILE, 0, "the journal is damaged", actual=found.damage)
+            for part in found.corrections:
+                self._add_problem(JOURNAL_FILE, 0, f"a bit has flipped in {part}; it is corrected on reading")
+        return list(found.replays) if directory.replayed else []
 
     # -- logs ------------------------------------------------------------------------------------------------
 

@@ -195,4 +195,5 @@ CALLS: Final = {
     "alter_config": _Known(_alter_config, tuple[_Changes, Any]),
     "alter_client_quotas": _Known(_alter_client_quotas, tuple[dict[Any, Any], Any, Any]),
     "clean": _Known(lambda brokers, _: brokers.housekeeping.run_now()),
+    "compact": _Known(lambda brokers, _, topic: brokers.housekeeping.compact(topic), tuple[str]),
 }

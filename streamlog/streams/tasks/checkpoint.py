@@ -292,6 +292,15 @@ class Checkpoints:
         )
 
 
+def has_checkpoints(store: StateStore) -> bool:
+    """Return whether a state store is one that an application has written checkpoints to."""
+    key, value = next(store.items(), (b"", b""))
+    try:
+        return key.endswith(_number(0)) and _head(value) is not None
+    except msgspec.DecodeError:
+        return False
+
+
 def _prefix(fold: LoggedStore) -> bytes:
     return b"%b\0%b" % (fold.spec.name.encode(), _number(fold.place.partition))
 

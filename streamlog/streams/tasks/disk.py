@@ -181,3 +181,9 @@ class Disks:
             disk = self._opened.pop(number)
             disk.clear()
             disk.close()
+
+
+def is_disk_store(name: str) -> bool:
+    """Return whether a state store has one of the names that applications use for their disk stores."""
+    application, _, number = name.rpartition("~")
+    return bool(application) and number.isdecimal()

@@ -89,9 +89,7 @@ def test_flush_messages_counts_records_written_after_a_truncation(cluster: Broke
     assert disk.syncs == 2
 
 
-def test_failed_sync_fails_only_the_writes_that_need_it_and_is_retried(
-    cluster: BrokerCluster, disk: Disk
-) -> None:
+def test_failed_sync_fails_the_writes_that_need_it(cluster: BrokerCluster, disk: Disk) -> None:
     cluster.create_topic("t", 1, 1, {"flush.messages": "2"})
     cluster.create_topic("other", 1, 1, {})
     produce(cluster, "t")
@@ -101,8 +99,7 @@ def test_failed_sync_fails_only_the_writes_that_need_it_and_is_retried(
     assert isinstance(told.error, StorageError) and other.error is None
     assert cluster.broker.flushing.error is told.error
     disk.fails = False
-    assert produce(cluster, "t").base_offset == 2 and disk.syncs == 1, "still due, and it works now"
-    assert cluster.broker.flushing.error is None
+    assert produce(cluster, "t").error is told.error, "a later sync says nothing about the lost pages"
 
 
 def test_a_turn_that_is_applied_again_syncs_once(

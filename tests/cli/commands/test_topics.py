@@ -289,3 +289,38 @@ def test_new_directory_needs_enough_brokers_for_the_replication_factor(cli: Any,
     cli("topics", "create", "a", *options, "--brokers", "2").failed(2, "add --brokers 3 to create")
     assert not Path(store).exists()
     assert cli("topics", "create", "a", *options, "--brokers", "3").code == 0
+
+
+def test_delete_records_by_offset_time_or_all(cli, store):
+    with streamlog.open(store) as cluster, cluster.producer() as producer:
+        cluster.create_topic("t", 2, retention_ms=-1)
+        for number in range(10):
+            producer.send("t", b"x", partition=number % 2, timestamp=number)
+
+    def starts(*arguments):
+        return [
+            row["log_start_offset"] for row in cli("topics", "delete-records", "t", "--json", *arguments).json
+        ]
+
+    cli("topics", "delete-records", "t", "--before", "6").failed(
+        1, "t-0 ends at offset 5", "nothing was deleted"
+    )
+    assert starts("--before", "1", "--partition", "1") == [1]
+    assert starts("--before", "@5") == [3, 2]
+    assert starts("--before", "latest") == [5, 5]
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_compact_includes_the_newest_batch(cli, run_process, store, is_shared):
+    with streamlog.open(store, shared=True) as cluster:
+        cluster.create_topic("plain", 2)
+        cluster.create_topic("t", 2, config={"cleanup.policy": "compact"})
+        with cluster.producer(linger_ms=10_000) as producer:
+            for value in (b"old", b"new"):
+                producer.send("t", value, key=b"k")
+        if is_shared:
+            assert run_process("topics", "compact", "t").text.startswith("compacted topic t:")
+    if not is_shared:
+        assert cli("topics", "compact", "t", "--json").json[0]["freed_bytes"] > 0
+    assert cli("consume", "t").text == "new\n"
+    cli("topics", "compact", "plain").failed(1, "does not include 'compact'")

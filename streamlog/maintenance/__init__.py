@@ -1,0 +1,1 @@
+"""Operations that need a directory to themselves: restore, vacuum and repair."""

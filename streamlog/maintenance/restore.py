@@ -1,0 +1,76 @@
+"""Replace the contents of a directory with those of a backup."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from pathlib import Path
+
+from streamlog.cluster.readonly.backup import copy_stores
+from streamlog.cluster.readonly.verification import DirectoryReport, private_reader, verify_cluster
+from streamlog.errors import CorruptStoreError, StorageError
+from streamlog.maintenance.exclusive import exclusively
+from streamlog.storage import replacement
+from streamlog.storage.directory import ClusterDirectory, absolute, overwrite_format, read_format
+from streamlog.storage.env import has_data
+from streamlog.storage.filesystem import FILE_MODE, FORMAT_FILE, METADATA, store_names, translated
+from streamlog.version import VERSION
+
+
+def restore(copy: str, path: str, *, force: bool = False) -> DirectoryReport:
+    """Verify the backup `copy`, and make `path` hold the same data. Return the report of the verification.
+
+    Raises:
+        ClusterLockedError: The directory is in use.
+        CorruptStoreError: The backup is damaged.
+        StorageError: The directory has data and `force` is false, or the copy failed.
+    """
+    location = absolute(path)
+    source, target = Path(copy).resolve(), Path(location).resolve()
+    if source.is_relative_to(target) or target.is_relative_to(source):
+        raise StorageError(
+            f"cannot restore {copy} into {path}: one of them contains the other", path=location
+        )
+    if not force:
+        _check_no_data(location)
+    with private_reader(copy) as reader:
+        report = verify_cluster(reader)
+        if report.problems:
+            raise CorruptStoreError(
+                f"the backup {copy} is damaged ({report.problems[0]}), so {path} was not modified", path=copy
+            )
+        _make_cluster_directory(location)
+        with exclusively(location, "restore"):
+            if not force:
+                _check_no_data(location)
+            with replacement.staged(location) as folder:
+                reader.with_stores(
+                    lambda stores: copy_stores(
+                        reader.directory, stores.brokers, stores.unopened, stores.metadata, folder
+                    )
+                )
+                overwrite_format(location, f"streamlog {VERSION}")
+    return report
+
+
+def _check_no_data(location: str) -> None:
+    if os.path.isdir(location) and any(
+        has_data(os.path.join(location, name)) for name in store_names(location)
+    ):
+        raise StorageError(
+            f"{location} has data, which a restore deletes; add --force to replace it, or choose another --dir",
+            path=location,
+        )
+
+
+def _make_cluster_directory(location: str) -> None:
+    """Create the directory, unless it has stores. In that case it only needs a FORMAT file, even a damaged one."""
+    if not has_data(os.path.join(location, METADATA)) and not os.path.exists(
+        os.path.join(location, FORMAT_FILE)
+    ):
+        ClusterDirectory.open(location, written_by=f"streamlog {VERSION}").close()
+        return
+    with suppress(CorruptStoreError):
+        read_format(location)  # rejects the format of a later release
+    with translated(f"restore {location}", location):
+        os.close(os.open(os.path.join(location, FORMAT_FILE), os.O_RDONLY | os.O_CREAT, FILE_MODE))
