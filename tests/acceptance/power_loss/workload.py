@@ -131,8 +131,6 @@ def configure_journal(options):
         partial_sync.EXTENTS_PER_COMMIT_MAX = 3
         partial_sync.GAP_BYTES_MAX = 0  # otherwise one range would cover most of these small stores
         partial_sync.SAVED_US_PER_COMMIT = 10**6
-    if options["without_pin"]:
-        journal.Journal._pin = lambda self, store: None
 
 
 def opened(root, options, **more):
@@ -183,6 +181,8 @@ def run_phases(root, options):
 def main(root, options, role="all", number=0):
     options = json.loads(options)
     configure_journal(options)
+    if options["without_pin"] and PHASES[int(number)] != "killed":  # the next phase must be able to recover
+        journal.Journal._pin = lambda self, store: None
     if role == "all":
         run_phases(root, options)
     elif role == "recovery":
