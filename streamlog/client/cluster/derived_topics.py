@@ -148,7 +148,9 @@ class DerivedTopics:
         if _TIMESTAMP_LIMITS[0] in config:
             required[_OLD_TIMESTAMP_LIMIT] = UNLIMITED_MS
         if MESSAGE_BYTES in effective:
-            required[MESSAGE_BYTES] = str(max(self._message_bytes, int(effective[MESSAGE_BYTES])))
+            required[MESSAGE_BYTES] = str(
+                max(self._message_bytes, int(effective[MESSAGE_BYTES]), int(config.get(MESSAGE_BYTES, 0)))
+            )
         if MIN_ISR in effective:
             required[MIN_ISR] = str(min(replicas, max(self._of_inputs(MIN_ISR), int(effective[MIN_ISR]))))
         return {

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
-from functools import cached_property
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -37,7 +36,14 @@ VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
 ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
 """An additional header for the second of those cases."""
 MESSAGE_CHARS_MAX: Final = 10_000
-KEPT: Final = {"retention.ms": "-1", "retention.bytes": "-1"}
+KEPT: Final = {
+    "retention.ms": "-1",
+    "retention.bytes": "-1",
+    "cleanup.policy": "delete",
+    "max.message.bytes": str(LETTER_BYTES_MAX),
+}
+"""The options with which a topic accepts and keeps every letter."""
+CHECK_INTERVAL_MS: Final = 1_000
 ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 EARLIER: Final = "__streamlog.earlier."
 """The prefix for the error headers of a record that was a dead letter itself when it failed."""
@@ -75,17 +81,11 @@ def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None
     if topic in cluster.topics:
         _keep_letters(cluster, topic)
     else:
-        config = {
-            **EVENT_TIME,
-            **KEPT,
-            "cleanup.policy": "delete",
-            "max.message.bytes": str(LETTER_BYTES_MAX),
-        }
-        DerivedTopics(cluster, inputs).create(topic, None, config)
+        DerivedTopics(cluster, inputs).create(topic, None, {**EVENT_TIME, **KEPT})
 
 
 def _keep_letters(cluster: Cluster, topic: str) -> None:
-    """Remove the retention limits that a topic has inherited from the brokers."""
+    """Remove the limits that a topic has inherited from the brokers."""
     effective = readable_config(cluster, topic)
     limited = [option for option, value in KEPT.items() if effective.get(option, value) != value]
     if limited and (inherited := set(limited).difference(cluster.topic(topic).config_overrides)):
@@ -104,11 +104,20 @@ class LetterTopic:
     def __init__(self, cluster: Cluster, topic: str) -> None:
         self.topic = topic
         self._cluster = cluster
+        self._topic_id = ""
+        self._expires = False
+        self._next_check_ms: int | None = None
 
-    @cached_property
-    def _expires(self) -> bool:
-        _keep_letters(self._cluster, self.topic)
-        return expires_by_time(self._cluster, self.topic)
+    def _check_topic(self) -> None:
+        """Notice if the topic was deleted, recreated or given a retention time."""
+        cluster, now_ms = self._cluster, runtime_of(self._cluster).clock.monotonic_ms()
+        if self._next_check_ms is not None and now_ms < self._next_check_ms:
+            return
+        if self.topic not in cluster.topics or cluster.topic(self.topic).topic_id != self._topic_id:
+            make_topic(cluster, self.topic)
+            self._topic_id = cluster.topic(self.topic).topic_id
+        self._expires = expires_by_time(cluster, self.topic)
+        self._next_check_ms = now_ms + CHECK_INTERVAL_MS
 
     def dated(self, original: Record, about: Headers) -> Record:
         """Return the letter for a stored record, with the error headers `about`.
@@ -116,6 +125,7 @@ class LetterTopic:
         It has the record's timestamp. If the topic has a retention time, that would delete the letter of an old
         record immediately. It then gets the current time, and the record's timestamp goes into a header.
         """
+        self._check_topic()
         original = original_of(original)
         timestamp, headers = original.timestamp, (*_carried_headers(original), *about)
         if timestamp != NO_TIMESTAMP and self._expires:

@@ -29,7 +29,7 @@ _Saved = list[tuple[str, str, int, int]]
 
 
 class OffsetHistory:
-    """The copy of one group's offsets. It does nothing on a cluster whose offsets never expire."""
+    """The copy of one group's offsets. It is not updated on a cluster whose offsets never expire."""
 
     def __init__(self, cluster: Cluster, group_id: str) -> None:
         self._cluster, self._backend, self._group_id = cluster, backend_of(cluster), group_id
@@ -45,7 +45,7 @@ class OffsetHistory:
         Raises:
             NoOffsetForPartitionError: An offset is missing, and records that the group has processed remain.
         """
-        saved = self._saved() if self._is_enabled else []
+        saved = self._saved()
         committed = self._cluster.consumer_group(self._group_id).offsets() if saved else {}
         for topic, topic_id, number, offset in saved:
             tp = TopicPartition(topic, number)

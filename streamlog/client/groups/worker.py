@@ -22,11 +22,12 @@ from inspect import GEN_CREATED, getgeneratorstate
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
+from msgspec.structs import replace
+
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import committed_among, record_for
 from streamlog.client.recording import HandlerRecorder
-from streamlog.config import ConsumerConfig
 from streamlog.errors import (
     CommitFailedError,
     ConfigError,
@@ -338,7 +339,9 @@ class Worker:
         def check() -> dict[tuple[str, int, int], bool]:
             copies = [record for record in records if record_for(self.group_id, record) not in (None, record)]
             options = {"isolation_level": "read_committed", "auto_offset_reset": "earliest"}
-            with self._run.group._make_consumer(ConsumerConfig.from_options(options, None)) as reader:
+            with self._run.group._make_consumer(
+                type(self.consumer.config).from_options(options, None)
+            ) as reader:
                 return committed_among(reader, copies)
 
         place = copy.topic, copy.partition, copy.offset
@@ -369,11 +372,21 @@ class Worker:
                 await self._sleep(min(SLICE_MS, left_ms))
                 self._end_poll_if_due(record, retry)
             try:
-                result = self._attempt(record)
+                result = self._attempt(self._unmodified(record))
                 return await result if isinstance(result, self.awaited) else result
             except Exception as error:
                 retry = await self._after_error(record, error, retry.later_delays_ms)
         return None
+
+    def _unmodified(self, record: Record) -> Record:
+        """Deserialize a record again, because a failed attempt may have changed its key or value in place."""
+        engine, stored = engine_of(self.consumer), self.stored(record)
+        if stored is record:
+            return record
+        key, value = engine.deserialize_key, engine.deserialize_value
+        return replace(
+            record, key=key(stored) if key else stored.key, value=value(stored) if value else stored.value
+        )
 
     def _end_poll_if_due(self, record: Record, retry: _Retry) -> None:
         """Postpone a retry and raise _PollEnded if the worker has to stop or to poll first."""
@@ -425,9 +438,12 @@ class Worker:
     async def _skip(self, polled: Record, error: Exception) -> Handled:
         """Give up on a record that the handler cannot be given again, and move past it unless the run ends."""
         self._skipped, record = 0, record_for(self._run.group_id, polled)
+        self._copies = {}
         try:
-            if record is not None:
+            if record is polled or (record is not None and await self._is_committed(polled, [polled])):
                 await self._give_up(record, error)
+        except _PollEnded:
+            return Handled([], 0, 0, 0)
         except _Failed as failed:
             return Handled([], 0, 0, 0, failed.error)
         await self._seek(TopicPartition(polled.topic, polled.partition), polled.offset + 1)

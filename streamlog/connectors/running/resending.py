@@ -17,7 +17,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
@@ -31,7 +31,7 @@ from streamlog.client.cluster.letters import (
     own_headers,
 )
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
-from streamlog.client.groups.resent_copies import GROUP, copy_headers
+from streamlog.client.groups.resent_copies import GROUP, copy_headers, record_for
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -166,7 +166,7 @@ def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
     progress = _Progress(cluster, topic)
     with _reader(cluster, topic) as consumer:
         progress.seek(consumer)
-        yield from (letter for letter in consumer if not progress.is_resent(letter.partition, letter.offset))
+        yield from (letter for letter in consumer if progress.is_pending(letter))
 
 
 class _Progress:
@@ -195,6 +195,11 @@ class _Progress:
 
     def is_resent(self, partition: int, offset: int) -> bool:
         return offset < self._committed.get(partition, 0) or (partition, offset) in self.marked
+
+    def is_pending(self, letter: Record) -> bool:
+        """A copy that was resent to a group which reads the letters is not another letter."""
+        is_copy = record_for(_group(letter.topic), letter) is None
+        return not is_copy and not self.is_resent(letter.partition, letter.offset)
 
     def key(self, letter: Record) -> bytes:
         return msgspec.json.encode([self._topic_id, letter.partition, letter.offset])
@@ -252,7 +257,7 @@ class _Run:
     def send_selected(self, producer: Producer, letters: list[Record]) -> None:
         """Send the given letters, or none if one of them is unusable."""
         progress = _Progress(self._cluster, self._topic)
-        pending = [letter for letter in letters if not progress.is_resent(letter.partition, letter.offset)]
+        pending = [letter for letter in letters if progress.is_pending(letter)]
         _, originals, failure = self._restored(pending, progress)
         if failure is not None:
             raise failure
@@ -270,7 +275,7 @@ class _Run:
         originals: list[Record | None] = []
         for index, letter in enumerate(letters):
             try:
-                if not progress.is_resent(letter.partition, letter.offset):
+                if progress.is_pending(letter):
                     originals.append(self._original(letter))
             except ConfigError as error:
                 if not self._skip:
@@ -356,6 +361,16 @@ class _Run:
         return original if destination is None else destination.fitting(destination.dated(original), where)
 
 
+class _Latest(NamedTuple):
+    offset: int
+    timestamp: int
+    checksum: int
+
+
+def _checksum(record: Record) -> int:
+    return -1 if record.value is None else zlib.crc32(record.value)
+
+
 class _Destination:
     """A topic that one call of `resend` writes to."""
 
@@ -369,23 +384,33 @@ class _Destination:
         self._checked: set[str | None] = set()
 
     @cached_property
-    def _latest(self) -> dict[tuple[int, bytes | None], int]:
-        """The offset of the latest record for each partition and key."""
+    def _latest(self) -> dict[bytes | None, dict[int, _Latest]]:
+        """The latest record of each key, by partition. A key can be in several after partitions were added."""
+        latest: dict[bytes | None, dict[int, _Latest]] = {}
         with _reader(self._cluster, self._topic) as consumer:
-            return {(record.partition, record.key): record.offset for record in consumer}
+            for record in consumer:
+                found = _Latest(record.offset, record.timestamp, _checksum(record))
+                latest.setdefault(record.key, {})[record.partition] = found
+        return latest
 
     def is_superseded(self, original: Record, offset: int) -> bool:
         """Return whether a copy would undo a later update or deletion in a compacted topic.
 
-        Unless retention applies, a key without any record was deleted, and compaction has removed its tombstone.
+        That is so unless the original is still the latest record of its key, or retention has removed both.
         """
-        if not self._is_compacted or original.partition < 0:
+        if not self._is_compacted:
             return False
-        if (latest := self._latest.get((original.partition, original.key))) is not None:
-            return latest > offset
+        others = dict(self._latest.get(original.key, {}))
+        own = others.pop(original.partition, None)
+        if own is not None:
+            is_original = (own.offset, own.checksum) == (offset, _checksum(original))
+            return not is_original or any(other.timestamp >= own.timestamp for other in others.values())
+        if others or original.partition < 0:
+            return bool(others)
+        partition = self._cluster.topic(self._topic)[original.partition]
         return (
-            not self._expires and offset < self._cluster.topic(self._topic)[original.partition].high_watermark
-        )
+            partition.log_start_offset <= offset < partition.high_watermark
+        )  # compaction removed a tombstone
 
     def fitting(self, record: Record, where: str) -> Record:
         """Return a record, or raise `ConfigError` if it is too large for the topic even when compressed."""

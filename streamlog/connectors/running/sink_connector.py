@@ -62,6 +62,8 @@ HELD_BYTES_MAX: Final = 128 * 1024 * 1024
 """The size up to which a batch grows while the sink waits for later records."""
 HELD_MS_MAX: Final = 2_000
 """The time for which such a batch waits at the end of the topics."""
+FINISH_MS_MAX: Final = 1_000
+"""The time for which a finite run reads on after the ends that its partitions had."""
 
 
 class BatchLimits(msgspec.Struct, frozen=True):
@@ -216,13 +218,15 @@ class SinkConnector(Connector):
         pacing = Pacing(consumer.config, self._records_max, has_fixed_cost=True)
         if not any(hasattr(self._sink, name) for name in ("records_max", "batch_limits", "reads")):
             pacing.size = min(pacing.size, FIRST_RECORDS_MAX)
+        finish = _Finish(consumer, self._runtime.clock.monotonic_ms)
         while self.should_continue():
             is_last_poll = self.is_ending
-            found = consumer.poll(POLL_SECONDS, max_records=pacing.size)
+            is_overdue = is_last_poll and finish.is_overdue()
+            found = [] if is_overdue else consumer.poll(POLL_SECONDS, max_records=pacing.size)
             self.missed += engine_of(consumer).gaps.take_count()
             if self._has_new_members:
                 self._check_members()
-            is_at_end = not found and is_last_poll and self._is_at_end(consumer)
+            is_at_end = is_overdue or (not found and is_last_poll and self._is_at_end(consumer))
             records = self._collect(found, is_at_end)
             may_wait = not is_at_end and self._may_wait(consumer, records)
             if may_wait and len(records) < 2 * self._held and not (found and self._is_at_end(consumer)):
@@ -278,7 +282,7 @@ class SinkConnector(Connector):
                 self._hold(consumer, self._pause_after(error))
                 is_interrupted = self.is_stopping or self.is_paused or isinstance(error, CommitFailedError)
                 if is_interrupted or not self._is_retryable:
-                    self._rewind(consumer)
+                    self._rewind(consumer, records)
                     return
         self.succeed(len(records))
         self._refused.clear()
@@ -419,24 +423,24 @@ class SinkConnector(Connector):
         until_ms = clock.monotonic_ms() + ms
         while not self.is_stopping and waits() and (left_ms := until_ms - clock.monotonic_ms()) > 0:
             consumer.pause(*consumer.assignment)
-            if consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # records from newly assigned partitions
-                self._rewind(consumer)
+            if found := consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # from newly assigned partitions
+                self._rewind(consumer, found)
         consumer.resume(*consumer.assignment)
 
-    def _rewind(self, consumer: Consumer) -> None:
-        """Discard the buffer and seek to the last stored positions."""
+    def _rewind(self, consumer: Consumer, records: list[Record]) -> None:
+        """Discard these records and the buffer, and seek to the last stored positions.
+
+        A partition without one returns to its first discarded record, so that a gap before the retry is reported.
+        """
+        firsts = {_partition_of(record): record.offset for record in reversed([*self._batch, *records])}
         self._batch = []
         self._is_retryable = False
-        if self._keeps_positions:
-            consumer.seek_to_beginning()
-            self._seek_to_stored(list(consumer.assignment))
-            return
         for tp in consumer.assignment:
-            offset = consumer.committed(tp)
-            if offset is None:
-                consumer.seek_to_beginning([tp])
-            else:
+            committed = None if self._keeps_positions else consumer.committed(tp)
+            if (offset := firsts.get(tp) if committed is None else committed) is not None:
                 consumer.seek(tp, offset)
+        if self._keeps_positions:
+            self._seek_to_stored(list(consumer.assignment))
 
     def _seek_to_stored(self, partitions: list[TopicPartition]) -> None:
         """Seek to the positions stored in the target system."""
@@ -464,6 +468,26 @@ class SinkConnector(Connector):
             return has_assignment(consumer) and self._group().state == "Stable"
         ends = consumer.end_offsets(partitions)
         return all(consumer.position(tp) >= end for tp, end in ends.items())
+
+
+class _Finish:
+    """Ends a finite run whose input never pauses, soon after it has read what there was."""
+
+    def __init__(self, consumer: Consumer, now_ms: Callable[[], int]) -> None:
+        self._consumer, self._now_ms = consumer, now_ms
+        self._ends: dict[TopicPartition, int] = {}
+        self._reached_ms: int | None = None
+
+    def is_overdue(self) -> bool:
+        partitions = self._consumer.assignment
+        if new := [tp for tp in partitions if tp not in self._ends]:
+            self._ends |= self._consumer.end_offsets(new)
+        if not partitions or any(self._consumer.position(tp) < self._ends[tp] for tp in partitions):
+            self._reached_ms = None
+            return False
+        if self._reached_ms is None:
+            self._reached_ms = self._now_ms()
+        return self._now_ms() - self._reached_ms >= FINISH_MS_MAX
 
 
 _partition_of: Final = attrgetter("topic", "partition")

@@ -9,8 +9,14 @@ import streamlog
 import streamlog.aio
 from streamlog import Streams, connectors
 from streamlog.client.producing.producer import Producer
-from streamlog.errors import CommitFailedError, ConfigError, ConnectorError
-from streamlog.testing import Simulation, read_records
+from streamlog.errors import (
+    CommitFailedError,
+    ConfigError,
+    ConnectorError,
+    NoOffsetForPartitionError,
+    PolicyViolationError,
+)
+from streamlog.testing import Faults, Simulation, read_records
 from tests.client.groups.test_long_lived_workers import fail, opened, run, send
 from tests.waiting import until
 
@@ -248,3 +254,168 @@ def test_sink_that_stores_positions_reports_a_gap_once(cluster):
     send(cluster, 2)
     delete_orders(cluster)
     assert [sink.run(cluster), sink.run(cluster)] == [4, 0]
+
+
+@pytest.mark.parametrize("way", ["run", "process", "aio run", "aio process"])
+def test_retry_does_not_see_what_the_failed_attempt_changed(cluster, way):
+    seen = []
+
+    def handle(record):
+        record.value.append("changed")
+        seen.append(list(record.value))
+        if len(seen) < 3:
+            raise ConnectionError
+
+    put(cluster, "orders", b"[]")
+    run(way, cluster, handle, retries=2, backoff=0.001, value_deserializer="json")
+    assert seen == [["changed"]] * 3
+
+
+def put(cluster, topic, value, key=b"ann", partition=1):
+    with cluster.producer() as producer:
+        producer.send(topic, value, key=key, partition=partition)
+
+
+def handled(group):
+    records = []
+    group.run(records.append, stop_at_end=True)
+    return [record.value for record in records]
+
+
+@pytest.mark.parametrize("change", ["partitions added", "recreated", "tombstone removed", None])
+def test_resend_never_undoes_a_later_change_of_a_key(change):
+    simulation = Simulation(1)
+    with streamlog.open(":memory:", runtime=simulation) as cluster:
+        topic = cluster.create_topic("prices", 2, cleanup_policy="compact,delete")
+        put(cluster, "prices", b"old")
+        cluster.consumer_group("g", ["prices"]).run(fail, dead_letters="dead", stop_at_end=True)
+        if change == "partitions added":
+            topic.add_partitions(3)
+            put(cluster, "prices", b"new", partition=2)
+        elif change == "recreated":
+            topic.delete()
+            cluster.create_topic("prices", 2, cleanup_policy="compact")
+            put(cluster, "prices", b"new")
+        elif change == "tombstone removed":
+            put(cluster, "prices", None)
+            for _ in range(2):
+                put(cluster, "prices", b"other", key=b"bob")
+                cluster.clean()
+                simulation.jump_wall_clock(2 * 86_400_000)
+        assert connectors.resend(cluster, "dead").skipped == (change is not None)
+
+
+def test_aborted_copy_that_cannot_be_deserialized_is_not_another_letter(cluster):
+    put(cluster, "orders", b"not json")
+    group = cluster.consumer_group("g", ["orders"], value_deserializer="json")
+    group.run(fail, dead_letters="dead", stop_at_end=True)
+    Faults(cluster).fail_next("TxnOffsetCommit", PolicyViolationError)
+    with pytest.raises(PolicyViolationError):
+        connectors.resend(cluster, "dead")
+    group.run(fail, dead_letters="dead", stop_at_end=True)
+    assert values(cluster, "dead") == [b"not json"]
+
+
+def test_copy_in_a_dead_letter_topic_is_not_another_letter(cluster):
+    put(cluster, "orders", b"order")
+    billing = cluster.consumer_group("billing", ["orders"])
+    billing.run(fail, dead_letters="dead", stop_at_end=True)
+    cluster.consumer_group("alerts", ["dead"]).run(fail, dead_letters="alerts.dead", stop_at_end=True)
+    connectors.resend(cluster, "alerts.dead")
+    connectors.resend(cluster, "dead")
+    assert handled(billing) == [b"order"]
+
+
+def test_existing_topic_accepts_and_keeps_every_letter():
+    with streamlog.open(":memory:", log_cleanup_policy="compact") as cluster:
+        cluster.create_topic("in", 2, cleanup_policy="delete")
+        cluster.create_topic("dead")
+        sent = [b"1", b"2", b"3", b"4" * 1_048_400]
+        for value in sent:
+            put(cluster, "in", value)
+        cluster.consumer_group("g", ["in"]).run(fail, dead_letters="dead", stop_at_end=True)
+        cluster.clean()
+        assert values(cluster, "dead") == sent
+
+
+@pytest.mark.parametrize("is_recreated", [False, True])
+def test_letters_are_kept_after_their_topic_was_deleted_during_the_run(is_recreated):
+    simulation = Simulation(1)
+    with streamlog.open(":memory:", runtime=simulation) as cluster:
+        cluster.create_topic("in", 2)
+        group = cluster.consumer_group("g", ["in"])
+        worker = simulation.spawn(lambda: group.run(fail, dead_letters="dead"))
+        put(cluster, "in", b"1")
+        simulation.sleep(2)
+        cluster.delete_topic("dead")
+        if is_recreated:
+            cluster.create_topic("dead")
+        put(cluster, "in", b"2")
+        simulation.sleep(2)
+        group.stop()
+        worker.result()
+        assert values(cluster, "dead") == [b"2"] and cluster.topic("dead").config["retention.ms"] == "-1"
+
+
+def test_copy_is_handled_through_a_kafka_url():
+    pytest.importorskip("confluent_kafka")
+    with (
+        streamlog.open(":memory:") as server,
+        server.listen(port=0) as listener,
+        streamlog.connect(f"kafka://{listener.bootstrap_servers}") as cluster,
+    ):
+        cluster.create_topic("in", 2)
+        put(cluster, "in", b"1")
+        group = cluster.consumer_group("g", ["in"])
+        group.run(fail, dead_letters="dead", stop_at_end=True)
+        connectors.resend(cluster, "dead")
+        assert handled(group) == [b"1"]
+
+
+def test_expiry_is_noticed_after_the_option_was_removed(tmp_path):
+    def copy(cluster):
+        cluster.process(
+            cluster.consumer_group("g", ["in"]), lambda record: record.value, "out", stop_at_end=True
+        )
+
+    simulation = Simulation(1)
+    with streamlog.open(tmp_path, runtime=simulation, offsets_retention_minutes=60) as cluster:
+        cluster.create_topic("in", 2), cluster.create_topic("out")
+        put(cluster, "in", b"1")
+        copy(cluster)
+        simulation.jump_wall_clock(86_400_000)
+        cluster.clean()
+    with streamlog.open(tmp_path, runtime=Simulation(1)) as cluster, pytest.raises(NoOffsetForPartitionError):
+        copy(cluster)
+
+
+def test_records_deleted_before_the_first_retry_of_a_sink_are_missed(cluster):
+    class Sink:
+        def __init__(self):
+            self.stored, self.count, self.is_down = {}, 0, True
+
+        def positions(self):
+            return self.stored
+
+        def write(self, records, positions):
+            if self.is_down:
+                self.is_down = False
+                cluster.topic("orders")[1].delete_records(3)
+                raise ConnectionError
+            self.count += len(records)
+            self.stored.update(positions)
+
+    for _ in range(5):
+        put(cluster, "orders", b"x")
+    with connectors.Worker(cluster) as worker:
+        worker.sink("s", sink := Sink(), "orders")
+        worker.run(stop_at_end=True)
+        assert (sink.count, worker.status()[0].missed) == (2, 3)
+
+
+def test_finite_sink_ends_although_its_input_never_pauses(cluster):
+    put(cluster, "orders", b"x")
+    with connectors.Worker(cluster) as worker:
+        worker.sink("s", lambda records: put(cluster, "orders", b"x"), "orders")
+        worker.run(stop_at_end=True)
+    assert sum(cluster.consumer_group("connect-s").lag().values()) == 1
