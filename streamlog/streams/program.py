@@ -102,6 +102,8 @@ class Program:
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
         if dead_letters is not None:
             self.outputs[dead_letters] = None
+        self.table_inputs: set[str] = set()
+        """The inputs that are tables although no store keeps them, so that each key's order still matters."""
         self.id_headers: dict[str, set[str]] = {}
         """The headers of each input topic that may hold schema ids; see `self_contained`."""
         self.global_tables: list[GlobalTable] = []

@@ -27,7 +27,8 @@ def check_upgrade(
     """Raise SqlError, suggesting an alternative, if the query of `after` cannot replace that of `before`."""
 
     def reject(message: str) -> None:
-        advice = f"Run DROP {statement.kind} {statement.name} and create it again, or give the new query another name"
+        drop = f"DROP {statement.kind} {statement.name}{' DELETE TOPIC' if before.query else ''}"
+        advice = f"Run {drop} and create it again, or give the new query another name"
         raise error_at(text, statement.at, statement.width, f"{message}. {advice}")
 
     old_target, new_target = before.declared, after.declared

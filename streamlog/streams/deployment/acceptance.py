@@ -60,6 +60,7 @@ def _resolve(
             POSITION: replace(position, offsets=[commit for commit in position.offsets if commit[0] != name])
         }
     if finding.kind is Kind.RENAMED:
+        manifest.renames.pop(name, None)
         for old, store in manifest.active.items():
             if old not in parts.stores:
                 manifest.stores[old] = replace(store, is_generated=False)
@@ -84,6 +85,8 @@ def _take_over(cluster: Cluster, deployment: Deployment, manifest: Manifest, nam
     if old.layout not in ("", parts.stores[name].layout):
         raise _invalid("was", was, f"it holds {old.layout}, but {name!r} holds {parts.stores[name].layout}")
     del manifest.stores[was]
+    manifest.renames[was] = name
+    manifest.renames.pop(name, None)
     manifest.stores[name] = parts.stores[name]
     swap_changelogs(
         cluster, facts.application, Swap({name: changelog_topic(facts.application, was)}, manifest)

@@ -40,6 +40,7 @@ class Facts(NamedTuple):
         waiting: The number of unprocessed offsets in each repartition topic that the program changes or drops.
         written: The internal topics that have had records. It is filled in only if there is no manifest.
         restorable: The offsets that the group has lost since a clean stop recorded them.
+        undeleted: For each table, the number of its rows whose tombstones were removed before they were read.
         owners: For an internal topic of the program, the other application that uses it.
     """
 
@@ -52,6 +53,7 @@ class Facts(NamedTuple):
     written: frozenset[str] = frozenset()
     owners: Mapping[str, str] = {}
     restorable: Mapping[TopicPartition, OffsetAndMetadata] = {}
+    undeleted: Mapping[str, int] = {}
 
     def offsets_of(self, topics: tuple[str, ...]) -> Offsets:
         """Return the committed offsets of some topics, omitting zeros."""
@@ -108,7 +110,8 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
     for name, store in retired.items():
         if any(known.inputs.get(topic) != inputs.get(topic) for topic in store.inputs):
             retired[name] = replace(store, retired_at=None)
-    return Manifest(inputs, retired | parts.stores, parts.moves)
+    renames = {old: new for old, new in known.renames.items() if old not in parts.stores}
+    return Manifest(inputs, retired | parts.stores, parts.moves, renames)
 
 
 def retire(store: StorePart, facts: Facts | None) -> StorePart:
@@ -146,6 +149,8 @@ def compare(parts: Parts, facts: Facts) -> list[Finding]:
     findings += _position_findings(parts, facts, known)
     findings += _store_findings(parts, facts, known)
     findings += _move_findings(parts, facts)
+    if not any(finding.kind is Kind.PARTITIONS for finding in findings):
+        findings += _partition_findings(parts, facts)
     return findings
 
 
@@ -221,8 +226,8 @@ def _position_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[
             f"its committed offset {change}, so records would be counted twice"
         )
         yield Finding(Kind.POSITION, topic, problem, (FULL_RESET, ACCEPT))
-    has_results = any(changelog_topic(facts.application, name) in facts.written for name in known.active)
-    if has_results and not facts.committed and not facts.members:
+    has_results = any(changelog_topic(facts.application, name) in facts.written for name in parts.stores)
+    if has_results and not (facts.committed or facts.members or facts.owners):
         problem = "its stores have results, but its committed offsets have expired or were deleted"
         yield Finding(Kind.POSITION, min(parts.inputs), problem, (FULL_RESET, ACCEPT))
 
@@ -246,6 +251,10 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
         elif tables := sorted(parts.tables[name] & (known.stores.keys() | parts.table_topics.keys())):
             problem = f"the new store {name!r} would lack the rows that table {tables[0]!r} already has"
             yield Finding(Kind.OVER_TABLE, name, problem, (REBUILD,))
+        elif (successor := known.renames.get(name)) is not None:
+            problem = f"store {name!r} would start empty, because {successor!r} has taken over its state"
+            was = successor if successor in known.stores and successor not in parts.stores else None
+            yield Finding(Kind.RENAMED, name, problem, (REBUILD, ACCEPT), was=was)
         elif store.is_generated and orphans:
             problem = (
                 f"store {orphans[0]!r} is no longer used, and {name!r} would start empty. Both names are generated "
@@ -284,10 +293,25 @@ def _resumed_store(name: str, parts: Parts, before: StorePart, facts: Facts) -> 
         yield Finding(
             Kind.CHANGED, name, f"store {name!r} was computed by a different program: {change}", remedies
         )
+    elif count := facts.undeleted.get(name):
+        problem = (
+            f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read, "
+            "because the application was stopped for longer than delete.retention.ms"
+        )
+        yield Finding(Kind.UNDELETED, name, problem, (REBUILD,))
     elif before.is_retired and before.retired_at != facts.offsets_of(store.inputs):
         problem = f"store {name!r} lacks the records that versions without it have read"
         is_coupled = parts.tables[name] or name in parts.table_topics
         yield Finding(Kind.STALE, name, problem, (REBUILD,) if is_coupled else (REBUILD, ACCEPT))
+
+
+def _partition_findings(parts: Parts, facts: Facts) -> Iterator[Finding]:
+    for topic, needed in parts.move_partitions.items():
+        if topic in facts.topics and (count := len(facts.topics[topic].first_offsets)) != needed:
+            problem = (
+                f"topic {topic!r} has {plural(count, 'partition')}, but the application now needs {needed}"
+            )
+            yield Finding(Kind.PARTITIONS, topic, problem, (FULL_RESET,))
 
 
 def _move_findings(parts: Parts, facts: Facts) -> Iterator[Finding]:

@@ -30,6 +30,7 @@ class Kind(str, Enum):
     SHARED = "shared repartition topic"
     WAITING = "records waiting"
     GAP = "input deleted"
+    UNDELETED = "deletions compacted"
     RECREATED = "topic recreated"
     PARTITIONS = "partitions added"
     POSITION = "offsets lost"

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
@@ -147,7 +147,11 @@ class Deployment:
             if topic in read
         ]
         if offsets:
-            write_recorded(self._cluster, self._name, {POSITION: Position(offsets, is_final)})
+            write_recorded(
+                self._cluster,
+                self._name,
+                {POSITION: Position(offsets, is_final, runtime_of(self._cluster).clock.wall_ms())},
+            )
 
 
 def commit_offsets(cluster: Cluster, application: str, offsets: Mapping[TopicPartition, object]) -> None:

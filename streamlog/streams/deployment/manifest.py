@@ -72,6 +72,8 @@ class Manifest(msgspec.Struct, frozen=True):
     stores: dict[str, StorePart] = {}
     moves: dict[str, str] = {}
     """The definition of each repartition topic."""
+    renames: dict[str, str] = {}
+    """For each store that no longer exists, the one that has taken over its state."""
 
     @property
     def active(self) -> dict[str, StorePart]:
@@ -85,6 +87,7 @@ class Position(msgspec.Struct, frozen=True):
     """The topic, topic ID, partition, offset and metadata of each commit."""
     is_final: bool = False
     """Whether nothing has been processed since. Otherwise the offsets are only a lower bound."""
+    saved_ms: int = 0
 
 
 class Swap(msgspec.Struct, frozen=True):

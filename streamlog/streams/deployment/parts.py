@@ -21,6 +21,7 @@ class Parts(NamedTuple):
         stores: The stores that have a changelog.
         partitions: The partition count of each of those.
         moves: The definition of each repartition topic.
+        move_partitions: The partition count of each of those.
         tables: For each store, the tables whose old rows it retracts or whose rows it mirrors.
         table_topics: The topic of each `app.table`, by store name.
         keyed: The inputs whose partitioning decides which task holds the state of a key.
@@ -31,6 +32,7 @@ class Parts(NamedTuple):
     stores: dict[str, StorePart]
     partitions: dict[str, int]
     moves: dict[str, str]
+    move_partitions: dict[str, int]
     tables: dict[str, frozenset[str]]
     table_topics: dict[str, str]
     keyed: frozenset[str]
@@ -82,6 +84,7 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
         stores=stores,
         partitions={node.store.name: plan.partitions for plan in plans for node in plan.nodes if node.store},
         moves={topic: f"{move.meaning} {_arguments(move, topology.nodes)}" for move, topic in sends.items()},
+        move_partitions={topic: move.partitions for move, topic in sends.items()},
         tables={name: tables_of(node) for name, (_, node) in logged.items()},
         table_topics={
             name: spec.table_topic for name, (spec, _) in topology.stores.items() if spec.table_topic

@@ -5,17 +5,20 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import AuthorizationError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.comparison import Facts, TopicFacts
 from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
+from streamlog.streams.tasks.large_values import entry_key
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.columns import Columns
     from streamlog.streams.deployment.parts import Parts
 
 
@@ -62,7 +65,35 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         else frozenset(name for name in own & existing if _was_written(cluster, name)),
         other_owners(cluster, application, own & existing),
         restorable,
+        {
+            name: _count_undeleted(cluster, topic, changelog, committed, recorded.position.saved_ms)
+            for name, topic in parts.table_topics.items()
+            if not members and (changelog := changelog_topic(application, name)) in existing
+        },
     )
+
+
+def _count_undeleted(
+    cluster: Cluster, topic: str, changelog: str, committed: Mapping[TopicPartition, int], saved_ms: int
+) -> int:
+    """Return the number of a table's rows that its topic has no trace of, after a pause that outlasted tombstones."""
+    config, partitions = readable_config(cluster, topic), cluster.topic(topic)
+    paused_ms = runtime_of(cluster).clock.wall_ms() - saved_ms
+    if (
+        "compact" not in config.get("cleanup.policy", "")
+        or paused_ms < int(config.get("delete.retention.ms", 0))
+        or any(partition.log_start_offset for partition in partitions)  # retention removes keys too
+        or all(committed.get(part.topic_partition, 0) >= part.high_watermark for part in partitions)
+    ):
+        return 0
+    rows: set[bytes | None] = set()
+    for columns in _read(cluster, changelog, {}, ("key", "value")):
+        for key, value in zip(columns.keys or (), columns.values or (), strict=True):
+            (rows.discard if value is None else rows.add)(key)
+    rows = {key and entry_key(key) for key in rows}
+    for columns in _read(cluster, topic, {}, ("key",)):
+        rows.difference_update(columns.keys or ())
+    return len(rows)
 
 
 def repartition_topics(application: str, committed: Mapping[TopicPartition, int]) -> set[str]:
@@ -105,6 +136,12 @@ def _was_written(cluster: Cluster, topic: str) -> bool:
 
 def count_records(cluster: Cluster, topic: str, committed: Mapping[TopicPartition, int]) -> int:
     """Return the number of committed records after the given offsets."""
+    return sum(map(len, _read(cluster, topic, committed, ())))
+
+
+def _read(
+    cluster: Cluster, topic: str, committed: Mapping[TopicPartition, int], fields: tuple[str, ...]
+) -> Iterator[Columns]:
     starts = {
         partition.topic_partition: start
         for partition in cluster.topic(topic)
@@ -112,12 +149,10 @@ def count_records(cluster: Cluster, topic: str, committed: Mapping[TopicPartitio
         < partition.high_watermark
     }
     if not starts:
-        return 0
-    count = 0
+        return
     with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
         reader.assign(list(starts))
         for tp, start in starts.items():
             reader.seek(tp, start)
         while not reader.at_end:
-            count += sum(map(len, reader.poll_columns(fields=())))
-    return count
+            yield from reader.poll_columns(fields=fields)

@@ -372,11 +372,11 @@ class Topology:
 
     def _agree(self, node: Node, partitions_of: Mapping[str, int], agreed: dict[Node, int]) -> None:
         """Give the moves before a join the partition count of its other inputs, or raise ConfigError."""
-        origins = [origin for parent in node.parents for origin in _origins(parent)]
+        origins = [origin for parent in node.parents for origin in origins_of(parent)]
         counts = {
             (origin.topic or origin.detail): partitions_of[origin.topic]
             if origin.topic is not None
-            else agreed.get(origin) or getattr(origin, "known_partitions", None)
+            else agreed.get(origin) or getattr(origin, "asked_partitions", None)
             for origin in origins
         }
         fixed = {count for count in counts.values() if count is not None}
@@ -392,8 +392,11 @@ class Topology:
                 value=found,
                 allowed="equally many partitions",
             )
-        if not fixed:  # all inputs are repartitioned, so use the highest count among their sources
-            fixed = {self._widest(node, partitions_of)}
+        if (
+            not fixed
+        ):  # all inputs are repartitioned: keep their count, or use the highest among their sources
+            known = (origin.known_partitions for origin in origins if isinstance(origin, RepartitionNode))
+            fixed = {max(filter(None, known), default=0) or self._widest(node, partitions_of)}
         for origin in origins:
             if isinstance(origin, RepartitionNode):
                 agreed[origin] = min(fixed)
@@ -425,11 +428,11 @@ class Topology:
         return list(found.values())
 
 
-def _origins(node: Node) -> list[Node]:
+def origins_of(node: Node) -> list[Node]:
     """Return the sources and moves that a node's rows come from."""
     if node.topic is not None or isinstance(node, RepartitionNode):
         return [node]
-    return [origin for parent in node.parents for origin in _origins(parent)]
+    return [origin for parent in node.parents for origin in origins_of(parent)]
 
 
 def looks_at(*columns: ColumnFunction | None) -> frozenset[str]:

@@ -39,6 +39,7 @@ from streamlog.streams.running.key_placement import (
     sample_keys,
     split_by_murmur2,
 )
+from streamlog.streams.running.topics import partition_counts
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -147,9 +148,7 @@ class Copartitioning:
     def _find_groups(self) -> list[CopartitionGroup]:
         """Plan the topology, and return its groups with their samples and provisional partitioners."""
         topology, name = self._program.topology, self._program.name
-        topics = {node.topic for node in topology.nodes if node.topic is not None}
-        topics |= self._topics.intersection(repartition_topic(name, move) for move in topology.move_names)
-        partitions = self._partitions = {topic: len(self._cluster.topic(topic)) for topic in sorted(topics)}
+        partitions = self._partitions = partition_counts(self._program, self._cluster)
         topology.plan(name, partitions)
         groups = copartition_groups(topology, partitions)
         if unsampled := sorted(
@@ -242,7 +241,8 @@ class Copartitioning:
         names = input_move_names(topology)
         for group in all_groups(topology, self._partitions):
             sources = group.sources
-            if group.partitions == 1 or not any(map(group.stores.get, sources)):
+            is_table = self._program.is_query and not self._program.table_inputs.isdisjoint(sources.values())
+            if group.partitions == 1 or not (is_table or any(map(group.stores.get, sources))):
                 continue
             if not any(self._is_pinned(origin, group) for origin in group.stores) and any(
                 map(self._has_grown, sources.values())

@@ -74,11 +74,14 @@ class KeyPlacement:
 def has_moved_keys(sample: list[Columns], partitions: int) -> bool:
     """Return whether a sample looks as if partitions were added after its first records were written.
 
-    That is so if a key is in several partitions, and one partitioner explains all keys with this or a lower
-    partition count that never decreases within a partition.
+    That is so if no partitioner explains all keys with this partition count, but one does with lower counts that
+    never decrease within a partition.
     """
     places = [(key, columns.partition) for columns in sample for key in columns.keys or () if key]
-    if len(set(places)) == len({key for key, _ in places}):
+    if any(
+        all(function(key) % partitions == partition for key, partition in places)
+        for function in HASHES.values()
+    ):
         return False
     for function in HASHES.values():
         counts: dict[int, int] = {}

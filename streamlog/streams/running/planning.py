@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING
 
 from streamlog.errors import ConfigError, UnknownTopicOrPartitionError
 from streamlog.streams.deployment.lifecycle import Deployment
-from streamlog.streams.rows.topology import Subtopology, repartition_topic
+from streamlog.streams.rows.topology import Subtopology
 from streamlog.streams.running.copartitioning import restore_input_moves
-from streamlog.streams.running.topics import input_topics
+from streamlog.streams.running.topics import input_topics, partition_counts
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -33,12 +33,7 @@ def plan_topology(program: Program, cluster: Cluster) -> list[Subtopology]:
                 f"first with cluster.create_topic({topic!r})",
                 topic=topic,
             )
-    moves = existing.intersection(
-        repartition_topic(program.name, name) for name in program.topology.move_names
-    )
-    return program.topology.plan(
-        program.name, {topic: len(cluster.topic(topic)) for topic in (*inputs, *moves)}
-    )
+    return program.topology.plan(program.name, partition_counts(program, cluster))
 
 
 def deployment_of(program: Program, cluster: Cluster, plans: list[Subtopology] | None = None) -> Deployment:

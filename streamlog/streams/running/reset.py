@@ -122,8 +122,9 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
     if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
         raise refusal(Plan(program.name, findings), program.is_query)
     deployment.restore_offsets()
-    names, committed = _rebuilt_together(deployment.parts, store), deployment.facts.committed
-    manifest = known_manifest(deployment.parts, deployment.facts)
+    committed, manifest = deployment.facts.committed, known_manifest(deployment.parts, deployment.facts)
+    names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, store)
+    ends = _end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
     _check_replayable(program, deployment, manifest, store, upstream_of(lasts))
     again: Any = copy(program)
@@ -134,12 +135,14 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
     copartitioning.share_with(again.name)
     part = PartialTopology(program, cluster, lasts)
     skipped = _pending_repartitioned(program, cluster, part, lasts, committed)
+    for tp, end in ends.items():
+        skipped.setdefault(tp.topic, {})[tp.partition] = end
     again.topology, again.outputs = part, {}
     if program.dead_letters is not None:
         again.on_error, again.dead_letters = "skip", None
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
     with _without_peeks(part):
-        again.engine = engine = ReplayEngine(again, cluster, committed, copartitioning)
+        again.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
         run(again, stop_at_end=True)
     if engine.stopping:
         raise KeyboardInterrupt(f"the rebuild of store {store!r} was stopped, and has changed nothing")
@@ -149,6 +152,33 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
     sources = {name: changelog_topic(again.name, name) for name in names}
     swap_changelogs(cluster, program.name, Swap(sources, _with_rebuilt(manifest, deployment, names), skipped))
     _delete(again, cluster, part.stores)
+
+
+def _rebuilt_with_new_inputs(
+    program: Program, deployment: Deployment, manifest: Manifest, store: str
+) -> tuple[list[str], set[str]]:
+    """Return the stores to rebuild, and the new inputs that they join with records that were read before.
+
+    Those inputs are read to their ends, so all other stores that read them are rebuilt too.
+    """
+    parts, stores = deployment.parts, program.topology.stores
+    new = parts.inputs - manifest.inputs.keys() if deployment.facts.committed else set()
+    names = {store}
+    while True:
+        names = {name for first in names for name in _rebuilt_together(parts, first)}
+        joins = [node for node in upstream_of(stores[name][1] for name in names) if node.meets]
+        joined = {str(node.topic) for node in upstream_of(joins) if node.topic in new}
+        readers = {name for name in parts.stores if joined.intersection(parts.stores[name].inputs)}
+        if readers <= names:
+            return sorted(names), joined
+        names |= readers
+
+
+def _end_offsets(cluster: Cluster, topics: set[str]) -> dict[TopicPartition, int]:
+    if not topics:
+        return {}
+    with cluster.consumer(isolation_level="read_committed") as reader:
+        return reader.end_offsets([part.topic_partition for topic in topics for part in cluster.topic(topic)])
 
 
 def _rebuilt_together(parts: Parts, store: str) -> list[str]:
@@ -171,7 +201,9 @@ def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) 
         for name, store in manifest.stores.items()
     }
     inputs = {topic: facts.topics[topic].as_input() for topic in parts.inputs} | manifest.inputs
-    return Manifest(inputs, stores | {name: parts.stores[name] for name in names}, manifest.moves)
+    return Manifest(
+        inputs, stores | {name: parts.stores[name] for name in names}, manifest.moves, manifest.renames
+    )
 
 
 def _check_replayable(
@@ -186,7 +218,7 @@ def _check_replayable(
 
     for node in program.topology.nodes:
         changes_state = node.kind == EVERY and not nodes.isdisjoint(node.parents)
-        if changes_state or (node in nodes and node.kind in (EVERY, CLOCK)):
+        if changes_state or (node in nodes and (node.kind in (EVERY, CLOCK) or node.idle_ms)):
             raise refuse(
                 f"the effects of {node!r} cannot be repeated",
                 f"Keep its state with app.accept({store!r}), give it another name, or start over with app.reset()",
@@ -208,10 +240,12 @@ def _check_replayable(
             raise refuse(f"up to {deleted:,} of the records of {topic!r} have been deleted", advice)
         if (
             not known.may_be_compacted
-            and not _only_tables(source, nodes)
+            and _needs_history(source, nodes, deployment.parts)
             and _has_holes(program.cluster, topic)
         ):
-            raise refuse(f"compaction may have removed records of the stream {topic!r}", advice)
+            raise refuse(
+                f"compaction may have removed records of {topic!r} that it was computed from", advice
+            )
 
 
 def _has_holes(cluster: Cluster, topic: str) -> bool:
@@ -220,6 +254,22 @@ def _has_holes(cluster: Cluster, topic: str) -> bool:
         return False
     offsets = sum(partition.high_watermark - partition.log_start_offset for partition in cluster.topic(topic))
     return count_records(cluster, topic, {}) < offsets
+
+
+def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:
+    """Return whether a store needs more of an input than the latest record of each key.
+
+    That is so for a stream, and for a table that is looked up by a stream or read as a stream of its changes.
+    """
+    later = reached([source], lambda node: [child for child in nodes if node in child.parents])
+    tables = {node.store.name for node in later if node.store and node.is_table}
+    return not _only_tables(source, nodes) or any(
+        node.store.name in parts.stores
+        and tables.intersection(parts.stores[node.store.name].upstream)
+        and tables.isdisjoint(parts.tables[node.store.name])
+        for node in later
+        if node.store
+    )
 
 
 def _only_tables(node: Node, nodes: set[Node]) -> bool:

@@ -13,7 +13,14 @@ from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, Deriv
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
 from streamlog.runtime import INFO, WARNING, Logger
-from streamlog.streams.rows.topology import Subtopology, stores_topic
+from streamlog.streams.rows.topology import (
+    RepartitionNode,
+    Subtopology,
+    changelog_topic,
+    origins_of,
+    repartition_topic,
+    stores_topic,
+)
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -32,6 +39,28 @@ def input_topics(program: Program) -> list[str]:
     """Return the topics that an application reads, other than its internal topics."""
     sources = [node.topic for node in program.topology.nodes if node.topic is not None]
     return list(dict.fromkeys([*sources, *(table.topic for table in program.global_tables)]))
+
+
+def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
+    """Return the partition count of each input, and of each repartition topic that has one already.
+
+    A repartition topic that does not exist yet has that of the changelog after it, as after a store was renamed.
+    """
+    existing, counts = (
+        set(cluster.topics),
+        {topic: len(cluster.topic(topic)) for topic in input_topics(program)},
+    )
+    for node in program.topology.nodes:
+        if (
+            isinstance(node, RepartitionNode)
+            and (topic := repartition_topic(program.name, node.name)) in existing
+        ):
+            counts[topic] = len(cluster.topic(topic))
+    for name, (_, node) in program.topology.stores.items():
+        if (changelog := changelog_topic(program.name, name)) in existing:
+            for move in (origin for origin in origins_of(node) if isinstance(origin, RepartitionNode)):
+                counts.setdefault(repartition_topic(program.name, move.name), len(cluster.topic(changelog)))
+    return counts
 
 
 def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) -> int:
@@ -68,6 +97,9 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
             ", ".join(map(repr, topics.unreadable_inputs)),
         )
     for topic, (count, config) in missing.items():
+        if topic in outputs and cluster.consumer_group(program.name).offsets():
+            message = "application %r creates its missing output %r, which lacks the results of earlier runs"
+            Logger("streamlog.streams").log(WARNING, message, program.name, topic)
         topics.create(topic, count, config)
     for topic, (_, config) in internal.items():
         topics.check(topic, config)

@@ -115,3 +115,8 @@ class LargeValues:
 
 def _may_have_fragments(keys: Sequence[bytes | None]) -> bool:
     return PREFIX in b"".join(filter(None, keys))
+
+
+def entry_key(key: bytes) -> bytes:
+    """Return the key of the entry that a changelog record belongs to."""
+    return key[_KEY_START:] if key.startswith(PREFIX) else key

@@ -419,3 +419,146 @@ def test_query_gets_advice_in_terms_of_sql(cluster):
     cluster.sql("DROP TABLE totals DELETE TOPIC")
     cluster.sql(create)
     assert dict(map(tuple, cluster.sql("SELECT * FROM totals"))) == each(2)
+
+
+# -- combinations --------------------------------------------------------------------------------------------
+
+
+def joining(app, clicks):
+    users = app.table("users", key="str", value="json")
+    clicks.join(users, lambda click, user: user["n"]).group_by_key().aggregate("n", sum_())
+
+
+def test_partitions_added_before_the_first_run_do_not_split_keys(cluster):
+    send(cluster)
+    cluster.topic("clicks").add_partitions(3)
+    run(cluster, counting)
+    send(cluster)
+    assert rows(run(cluster, counting), "n") == each(2)
+
+
+def test_rebuild_reads_a_new_input_that_is_joined(cluster):
+    send(cluster, "users", n=5)
+    send(cluster)
+    run(cluster, counting)
+    refused(cluster, joining)[0].reset("n")
+    assert rows(run(cluster, joining), "n") == each(5)
+    send(cluster)
+    assert rows(run(cluster, joining), "n") == each(10)
+
+
+def test_rebuild_needs_the_old_rows_that_a_stream_was_joined_with(cluster):
+    for n in (1, 2, 3):
+        send(cluster, "users", n=n)
+        send(cluster)
+        run(cluster, joining)
+    cluster.clean()
+    with pytest.raises(TopologyChangedError, match="compaction may have removed records of 'users'"):
+        built(cluster, joining).reset("n")
+
+
+def test_rebuild_cannot_repeat_an_idle_timeout(cluster):
+    def build(app, clicks):
+        hours = clicks.group_by_key().window(streamlog.tumbling("1h")).count("hours")
+        hours.emit("final", idle="1s").to_stream().group_by_key().count("n")
+
+    send(cluster)
+    with pytest.raises(TopologyChangedError, match="cannot be repeated"):
+        run(cluster, build).reset("n")
+
+
+@pytest.mark.parametrize("has_grown", [False, True])
+def test_rename_and_its_rollback(cluster, has_grown):
+    def named(name):
+        return lambda app, clicks: clicks.group_by(col.user).count(name)
+
+    send(cluster)
+    run(cluster, named("old"))
+    if has_grown:
+        cluster.topic("clicks").add_partitions(3)
+    built(cluster, named("new")).accept("new", was="old")
+    send(cluster)
+    assert rows(run(cluster, named("new")), "new") == each(2)
+    app, kinds = refused(cluster, named("old"))
+    assert kinds == ["store renamed"]
+    app.accept("old", was="new")
+    assert rows(run(cluster, named("old")), "old") == each(2)
+
+
+def test_tombstones_that_were_compacted_unread_need_a_rebuild(cluster):
+    def build(app, clicks):
+        app.table("users", key="str", value="json").group_by(col.page).count("n")
+
+    cluster.topic("users").alter_config({"delete.retention.ms": "0"})
+    send(cluster, "users")
+    run(cluster, build)
+    with cluster.producer() as producer:
+        producer.send("users", None, key=b"a")
+    for _ in range(3):
+        with cluster.producer() as producer:
+            for user in USERS[1:]:
+                producer.send("users", b'{"page": "/"}', key=user.encode())
+        cluster.clean()
+    app, kinds = refused(cluster, build)
+    assert kinds == ["deletions compacted"]
+    app.reset("users")
+    assert rows(run(cluster, build), "n") == {"/": 5}
+
+
+def test_changelog_without_offsets_or_records_of_a_deployment_is_refused(cluster):
+    send(cluster)
+    run(cluster, counting)
+    cluster.delete_topic("app-stores")
+    cluster.consumer_group("app").delete()
+    assert refused(cluster, counting)[1] == ["offsets lost"]
+
+
+def test_join_after_a_repartitioning_needs_a_reset_when_both_inputs_grow(cluster):
+    def build(app, clicks):
+        joining(app, clicks.rekey(col.user))
+
+    send(cluster, "users", n=5)
+    send(cluster)
+    run(cluster, build)
+    for topic in ("clicks", "users"):
+        cluster.topic(topic).add_partitions(3)
+    app, kinds = refused(cluster, build)
+    assert set(kinds) == {"partitions added"}
+    app.reset()
+    assert rows(run(cluster, build), "n") == each(5)
+
+
+def test_deleted_output_is_created_again_with_a_warning(cluster, caplog):
+    send(cluster)
+    run(cluster, copying)
+    assert "missing output" not in caplog.text
+    cluster.delete_topic("out")
+    run(cluster, copying)
+    assert "creates its missing output 'out'" in caplog.text
+
+
+def test_query_that_copies_a_grown_table_has_the_latest_rows(cluster):
+    cluster.sql("CREATE TABLE t (id STRING PRIMARY KEY, n INT) WITH (partitions=2)")
+    for n in (1, 2):
+        with cluster.producer(key_serializer="str", value_serializer="json") as producer:
+            for user in USERS:
+                producer.send("t", {"n": n}, key=user, timestamp=n)
+        if n == 1:
+            cluster.topic("t").add_partitions(3)
+    cluster.sql("CREATE TABLE r AS SELECT * FROM t")
+    assert dict(map(tuple, cluster.sql("SELECT * FROM r"))) == each(2)
+
+
+def test_sql_function_cannot_change_a_stored_row(cluster):
+    @cluster.sql.function(returns="INT")
+    def popped_item(items):
+        return items.pop()
+
+    cluster.sql(
+        "CREATE STREAM s (id STRING KEY, n INT) WITH (partitions=2);"
+        "CREATE TABLE t (id STRING PRIMARY KEY, items ARRAY<INT>) WITH (partitions=2);"
+        "INSERT INTO t VALUES ('a', ARRAY[1, 2, 3]);"
+        "CREATE STREAM r AS SELECT s.id, popped_item(t.items) AS item FROM s JOIN t ON s.id = t.id;"
+        "INSERT INTO s VALUES ('a', 1), ('a', 2)"
+    )
+    assert [tuple(row) for row in cluster.sql("SELECT item FROM r")] == [(3,), (3,)]

@@ -179,6 +179,7 @@ def flow_of(
         read = RowDecoder(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
         stream = batches(stream, read, shape.type, is_by_row=True)
     if side.is_table and not keeps:
+        app.program.table_inputs.add(source.name)
         stream = stream.filter(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )

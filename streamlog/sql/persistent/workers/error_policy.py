@@ -28,6 +28,7 @@ from streamlog.sql.conversions import Problem, Problems, combined
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, MISSED, QueryStatus
+from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.error_policy import Faults
 from streamlog.streams.running.topics import OUTPUT
 
@@ -88,17 +89,21 @@ def dead_letters_of(entry: CatalogueEntry) -> str | None:
     return entry.dead_letters
 
 
+_CONTAINERS: Final = frozenset({list, dict})
+
+
 def marking_errors(function: Implementation) -> Implementation:
     """Wrap a user-defined function, so that its exceptions can be distinguished from those of SQL.
 
-    The function may be slow, so a query can also be cancelled between two calls.
+    The function may be slow, so a query can also be cancelled between two calls. It gets copies of arrays,
+    maps and structs, which stored rows and other columns share.
     """
 
     @wraps(function)
     def call(*values: Any) -> Any:
         check_cancelled()
         try:
-            return function(*values)
+            return function(*(values if _CONTAINERS.isdisjoint(map(type, values)) else map(copied, values)))
         except Exception as error:
             vars(error)[_MARK] = True
             raise
