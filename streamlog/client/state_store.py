@@ -30,6 +30,7 @@ from streamlog.errors import (
 from streamlog.storage import filesystem
 from streamlog.storage.directory import DirectoryLock
 from streamlog.storage.env import DATA_FILE, EngineError, Environment, remove_files
+from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import (
     ENGINE_LOCK,
     FILE_MODE,
@@ -89,6 +90,9 @@ class StateStore:
         except BaseException:
             self._directory.release()
             raise
+        finally:
+            if cluster_location is not None:
+                give_away(cluster_location)
 
     def __repr__(self) -> str:
         return f"<StateStore {self.name!r}{' closed' if self._environment.closing else ''}>"

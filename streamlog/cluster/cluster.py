@@ -69,6 +69,7 @@ from streamlog.runtime import Runtime, ThreadedRuntime, call_all
 from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas, raise_mmap_threshold
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import DATA_FILE, Environment, has_data, remove_files
+from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import device
 from streamlog.storage.journal_format import JOURNAL_FILE
 from streamlog.storage.recovery import open_journal
@@ -143,6 +144,7 @@ class BrokerCluster:
             self.brokers = [self.new_broker(*opened) for opened in open_stores(self).items()]
             if self.journal is not None:
                 self.journal.mark_unclosed(self.metadata.environment.last_transaction_id())
+                give_away(directory.location)
             self._peers: Peers | None = None
             self.watch_lock = self.runtime.turn_lock()
             self.set_running_brokers(self.brokers)
@@ -204,7 +206,10 @@ class BrokerCluster:
         path = self.directory.metadata_path
         if not has_data(path):
             remove_files(path, DATA_FILE)  # an interrupted creation by an older version may leave it empty
-        return self.open_environment(path)
+        environment = self.open_environment(path)
+        if not self.directory.in_memory:
+            self.directory.lock_stores()
+        return environment
 
     def open_environment(self, path: str) -> Environment:
         """Open the store of a broker or of the metadata log, creating it if necessary."""
@@ -238,6 +243,7 @@ class BrokerCluster:
             or device(path) in (None, device(self.directory.location)),
         )
         self.environments.append(environment)
+        give_away(self.directory.location)
         return environment
 
     def _join_brokers(self, brokers: int | None) -> None:

@@ -9,7 +9,7 @@ Invariants:
  2. Records logged by streamlog itself, or by a sink that reads the same topic, are ignored. Otherwise each
     record would trigger another one.
  3. The queue is flushed when the cluster is closed and when the interpreter exits.
- 4. A forked child cannot use its parent's cluster. Its records are dropped and counted in the child.
+ 4. A forked child starts with an empty queue. Unless the cluster is shared, its records are dropped and counted.
 
 Modeled on `logging.handlers.QueueHandler`. Field names follow the Elastic Common Schema.
 """
@@ -18,13 +18,15 @@ from __future__ import annotations
 
 import logging
 import os
+import sys
+import weakref
 from collections import deque
 from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.internals import before_closing, runtime_of
+from streamlog.client.cluster.internals import before_closing, is_shared, runtime_of
 from streamlog.connectors.running.connector import TOPICS_READ
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Service
@@ -68,16 +70,29 @@ class LogHandler(logging.Handler):
             cluster.create_topic(topic, exist_ok=True)
         self._topic = topic
         self._buffer_memory = buffer_memory
+        self._cluster, self._is_shared = weakref.ref(cluster), is_shared(cluster)
+        self._is_closed = False
+        self._producer = cluster.producer()
+        self._start(cluster)
+
+    def _start(self, cluster: Cluster) -> None:
+        """Create the state that belongs to one process."""
         self._waiting: deque[Waiting] = deque()
         self._added_bytes = self._discarded = 0  # updated only by logging threads
         self._taken_bytes = self._failed = 0  # updated only by the sender, to avoid races
-        self._process = os.getpid()
-        self._is_closed = False
-        self._producer = cluster.producer()
         runtime = runtime_of(cluster)
         self._sending = runtime.lock()
         self._service = Service(runtime, "streamlog-log-handler", self._step)
         self._unregister = before_closing(cluster, self.close)
+        self._process = os.getpid()
+
+    def _is_usable(self) -> bool:
+        """Return whether this process can send. The caller holds the handler's lock."""
+        if os.getpid() != self._process and self._is_shared and (cluster := self._cluster()) is not None:
+            self._start(cluster)
+            if (util := sys.modules.get("multiprocessing.util")) is not None:
+                util.Finalize(None, self.flush, exitpriority=1)  # its workers skip the `atexit` hooks
+        return os.getpid() == self._process
 
     @property
     def dropped(self) -> int:
@@ -103,8 +118,9 @@ class LogHandler(logging.Handler):
         except Exception:
             self.handleError(record)
             return
+        is_usable = not self._is_closed and self._is_usable()
         is_full = self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory
-        if is_full or self._is_closed or os.getpid() != self._process:
+        if is_full or not is_usable:
             self._discarded += 1
             return
         self._added_bytes += len(value)
@@ -155,9 +171,10 @@ class LogHandler(logging.Handler):
 
     def _send(self) -> None:
         """Send all queued records and wait for acknowledgment. New records accumulate in the meantime."""
-        while self._waiting:
+        # With gevent, a forked child inherits this loop and the parent's queue.
+        while self._waiting and os.getpid() == self._process:
             sent = []
-            while self._waiting:
+            while self._waiting and os.getpid() == self._process:
                 value, time_ms = self._waiting.popleft()
                 self._taken_bytes += len(value)
                 try:

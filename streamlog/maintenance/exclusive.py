@@ -8,6 +8,7 @@ from contextlib import ExitStack, contextmanager
 from streamlog.errors import ClusterLockedError
 from streamlog.storage import replacement
 from streamlog.storage.directory import DirectoryLock
+from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import translated
 from streamlog.storage.recovery import alone_in
 
@@ -16,6 +17,7 @@ from streamlog.storage.recovery import alone_in
 def exclusively(location: str, operation: str) -> Iterator[None]:
     """Lock a cluster directory against writers and readers. Raises ClusterLockedError or StorageError."""
     with translated(f"{operation} {location}", location), ExitStack() as stack:
+        stack.callback(give_away, location)
         try:
             stack.callback(DirectoryLock(location).release)
             stack.enter_context(alone_in(location))

@@ -21,7 +21,6 @@ from streamlog.errors import CorruptStoreError
 from streamlog.maintenance.exclusive import exclusively
 from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage.env import Environment, has_data, remove_files, verify_file
-from streamlog.storage.file_locks import give_to_owner_of
 from streamlog.storage.filesystem import DATA_FILE, METADATA
 from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE
 from streamlog.storage.journal_inspection import Inspection, Replay, inspect
@@ -97,14 +96,12 @@ def _keep_copies(location: str, files: list[str]) -> str:
     folders = (os.path.join(location, f"{DISCARDED_PREFIX}{number}") for number in count(1))
     folder = next(folder for folder in folders if not os.path.exists(folder))
     os.mkdir(folder, filesystem.DIRECTORY_MODE)
-    give_to_owner_of(location, folder)
     try:
         for file in files:
             if os.path.exists(os.path.join(location, file)):
                 copy = shutil.copy(
                     os.path.join(location, file), os.path.join(folder, file.replace(os.sep, "."))
                 )
-                give_to_owner_of(location, copy)
                 with open(copy, "rb") as copied:
                     filesystem.sync_file(copied.fileno())
         filesystem.sync_new_directory(folder)

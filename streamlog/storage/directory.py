@@ -21,7 +21,8 @@ Invariants:
     it has been created, both it and the directory survive a power loss.
  3. The lock is an flock on an open file, not the existence of a file and not a POSIX fcntl lock. It is
     therefore released when its owner dies, even by kill -9, and no other close() in the process can drop it.
- 4. A forked child closes its copy of the lock's descriptor, so it cannot keep a dead parent's lock alive.
+ 4. The owner also locks metadata/data.mdb, so there is no second owner even if LOCK is deleted.
+ 5. A forked child closes its copy of the lock's descriptor, so it cannot keep a dead parent's lock alive.
 
 Source: flock(2).
 Not implemented: Windows.
@@ -47,8 +48,10 @@ from streamlog.errors import (
 )
 from streamlog.runtime.clock import give_way
 from streamlog.storage.env import remove_files
+from streamlog.storage.file_locks import FileLock, give_away
 from streamlog.storage.filesystem import (
     BROKER_PREFIX,
+    DATA_FILE,
     FILE_MODE,
     FORMAT_FILE,
     LOST_AND_FOUND,
@@ -122,7 +125,9 @@ class ClusterDirectory:
         "_owner",
         "_pid",
         "_presence",
+        "_stores_lock",
         "format",
+        "given_location",
         "in_memory",
         "is_shared",
         "location",
@@ -132,7 +137,9 @@ class ClusterDirectory:
 
     def __init__(self, location: str, store_format: StoreFormat, descriptor: int, in_memory: bool) -> None:
         """Do not call this directly; use `open` or `memory_directory`."""
-        self.location = location
+        self.location = self.given_location = location
+        """The path with symbolic links resolved, so that it stays the same directory, and the path as given."""
+        self._stores_lock = FileLock(os.path.join(location, METADATA, DATA_FILE), creates=False)
         self.format = store_format
         self.read_only = descriptor < 0
         self.in_memory = in_memory
@@ -169,7 +176,7 @@ class ClusterDirectory:
         Raises NotAStreamlogDirectoryError, UnsupportedFormatError, ClusterLockedError, ReadOnlyError,
         NetworkFileSystemError or StorageError.
         """
-        location = absolute(path)
+        location = os.path.realpath(path)
         if os.path.exists(location) and not os.path.isdir(location):
             raise NotAStreamlogDirectoryError(f"{location} is a file, not a cluster directory", path=location)
         if read_only:
@@ -180,7 +187,7 @@ class ClusterDirectory:
             store_format = _read_existing_format(location)
             if not allow_network_fs:
                 reject_network_file_system(location)
-            return cls(location, store_format, -1, False)._entered()
+            return cls(location, store_format, -1, False)._entered(path)
         _make_directory(location)
         if not allow_network_fs:
             reject_network_file_system(location)
@@ -196,10 +203,13 @@ class ClusterDirectory:
                 raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
             raise
         opened._is_new, opened.is_shared = is_new, shared
-        return opened._entered()
+        return opened._entered(path)
 
-    def _entered(self) -> ClusterDirectory:
+    def _entered(self, path: AnyPath) -> ClusterDirectory:
+        self.given_location = absolute(path)
         try:
+            if not self.read_only:
+                self.lock_stores()
             self._enter()
         except BaseException:
             self.close()
@@ -280,24 +290,21 @@ class ClusterDirectory:
                     self.is_shared,
                 )
 
-    def give_away(self) -> None:
-        """If this process runs as root, give the lock file and the stores to the directory's owner."""
-        from streamlog.storage.file_locks import give_to_owner_of
+    def lock_stores(self) -> None:
+        """Lock the metadata store's file too, if it exists, because LOCK can be deleted under a live owner.
 
-        if os.geteuid() == 0 and os.stat(self.location).st_uid != 0:
-            stores = [self.metadata_path, *map(self.broker_path, self.brokers())]
-            files = [os.path.join(store, name) for store in stores for name in os.listdir(store)]
-            names = (LOCK_FILE, FORMAT_FILE, JOURNAL_FILE)
-            for path in (
-                *stores,
-                *files,
-                *(
-                    os.path.join(self.location, name)
-                    for name in names
-                    if os.path.exists(os.path.join(self.location, name))
-                ),
-            ):
-                give_to_owner_of(self.location, path)
+        Raises ClusterLockedError or StorageError.
+        """
+        if os.path.exists(self._stores_lock.path) and not self._stores_lock.acquire():
+            remove_files(
+                self.location, LOCK_FILE
+            )  # this process has created it, and it must not name an owner
+            raise ClusterLockedError(
+                f"{self.location} is open in another process, whose {LOCK_FILE} file was deleted or replaced; "
+                "restart that process, and keep cleaners of old files away from the directory",
+                path=self.location,
+                pid=None,
+            )
 
     def discard(self, is_unused: Callable[[], bool]) -> None:
         """Make `close` delete the cluster if `open` created it and `is_unused()` is true at that time."""
@@ -321,6 +328,8 @@ class ClusterDirectory:
                 self._finalizer.detach()  # an interrupted finalizer cannot be rerun, so do its work here
                 if self.in_memory:
                     _remove_tree(self.location)
+                give_away(self.location)
+                self._stores_lock.release()
                 _free(self)
             self._presence()
 
@@ -662,7 +671,7 @@ _locks: weakref.WeakValueDictionary[int, ClusterDirectory | DirectoryLock] = wea
 
 
 def _drop_locks() -> None:
-    """Close the inherited descriptors in a forked child (invariant 4). The parent keeps its locks."""
+    """Close the inherited descriptors in a forked child (invariant 5). The parent keeps its locks."""
     for descriptor, directory in _locks.copy().items():
         directory._descriptor = -1
         os.close(descriptor)

@@ -18,7 +18,7 @@ import weakref
 from contextlib import suppress
 
 from streamlog.runtime.clock import give_way
-from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, failed
+from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, LOST_AND_FOUND, failed
 
 _INSPECTIONS_MAX = 2_000
 """The limit on retries while the file is being inspected. The inspecting process may be stopped."""
@@ -27,8 +27,8 @@ _INSPECTIONS_MAX = 2_000
 class FileLock:
     """An exclusive lock on a file in a subdirectory of a cluster directory."""
 
-    def __init__(self, path: str) -> None:
-        self.path = path
+    def __init__(self, path: str, *, creates: bool = True) -> None:
+        self.path, self._creates = path, creates
         self.descriptor = -1
 
     def __del__(self) -> None:
@@ -39,7 +39,7 @@ class FileLock:
         if self.descriptor >= 0:
             return True
         try:
-            self.descriptor = _create(self.path)
+            self.descriptor = _create(self.path) if self._creates else os.open(self.path, os.O_RDONLY)
             _open_locks.add(self)
             if _lock(self.descriptor):
                 return True
@@ -53,13 +53,15 @@ class FileLock:
 
     def release(self) -> None:
         """Release the lock. Idempotent; a no-op in a forked child."""
-        descriptor, self.descriptor = self.descriptor, -1
-        if descriptor >= 0:
-            try:
-                # Closing is not enough, as a starting subprocess briefly shares the descriptor.
-                fcntl.flock(descriptor, fcntl.LOCK_UN)
-            finally:
-                os.close(descriptor)
+        descriptor = self.descriptor
+        if descriptor < 0:
+            return
+        # Closing is not enough, as a starting subprocess briefly shares the descriptor. Unlocking first also lets
+        # the next call finish if this one is interrupted.
+        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        if self.descriptor == descriptor:
+            self.descriptor = -1
+            os.close(descriptor)
 
 
 def is_locked(path: str) -> bool:
@@ -76,24 +78,33 @@ def is_locked(path: str) -> bool:
         os.close(descriptor)
 
 
-def give_to_owner_of(directory: str, path: str) -> None:
-    """If this process runs as root, give `path` to the user who owns `directory`.
+def give_away(directory: str) -> None:
+    """If this process runs as root, give all that root has in a cluster directory to the directory's owner.
 
-    Otherwise one command run with sudo would lock that user's own processes out.
+    Otherwise one command run with sudo would lock that user's own processes out. Links are not followed.
     """
-    if os.geteuid() == 0:
-        with suppress(OSError):  # a container may lack the capability
-            wanted = os.stat(directory)
-            os.chown(path, wanted.st_uid, wanted.st_gid, follow_symlinks=False)
+    if os.geteuid() != 0:
+        return
+    with suppress(OSError):  # the directory may be read-only or gone, and a container may lack the capability
+        wanted = os.stat(directory)
+        for _, folders, files, parent in os.fwalk(directory) if wanted.st_uid else ():
+            for name in (*folders, *files):
+                with suppress(FileNotFoundError):
+                    found = os.stat(name, dir_fd=parent, follow_symlinks=False)
+                    if (
+                        found.st_uid == 0
+                        and name != LOST_AND_FOUND
+                        and (name in folders or found.st_nlink == 1)
+                    ):
+                        os.chown(name, wanted.st_uid, wanted.st_gid, dir_fd=parent, follow_symlinks=False)
 
 
 def _create(path: str) -> int:
     folder = os.path.dirname(path)
     with suppress(FileExistsError):
         os.mkdir(folder, DIRECTORY_MODE)
-        give_to_owner_of(os.path.dirname(folder), folder)
     descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, FILE_MODE)
-    give_to_owner_of(os.path.dirname(folder), path)
+    give_away(os.path.dirname(folder))
     return descriptor
 
 

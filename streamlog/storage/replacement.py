@@ -18,6 +18,7 @@ from typing import Final
 from streamlog.errors import StorageError
 from streamlog.storage import failed_syncs
 from streamlog.storage.env import remove_files
+from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import (
     DATA_FILE,
     DIRECTORY_MODE,
@@ -45,7 +46,7 @@ def staged(location: str) -> Iterator[str]:
     os.mkdir(partial, DIRECTORY_MODE)
     try:
         yield partial
-        _give_to_owner(location, partial)
+        give_away(location)
         sync_directory(partial)
         os.rename(partial, os.path.join(location, _COMPLETE))
     finally:
@@ -75,7 +76,7 @@ def finish(location: str) -> None:
     for name in set(store_names(location)).difference(names):
         _remove_tree(os.path.join(location, name))
     for name in names:
-        _move_store(location, os.path.join(complete, name), os.path.join(location, name))
+        _move_store(os.path.join(complete, name), os.path.join(location, name))
     _move_streams(location, complete)
     sync_directory(location)
     os.rename(complete, partial)
@@ -83,9 +84,8 @@ def finish(location: str) -> None:
     _remove_tree(partial)
 
 
-def _move_store(location: str, new: str, folder: str) -> None:
+def _move_store(new: str, folder: str) -> None:
     os.makedirs(folder, DIRECTORY_MODE, exist_ok=True)
-    _give_to_owner(location, folder)
     remove_files(folder, ENGINE_LOCK, failed_syncs.SYNC_FAILED)
     if os.path.exists(os.path.join(new, DATA_FILE)):
         os.rename(os.path.join(new, DATA_FILE), os.path.join(folder, DATA_FILE))
@@ -102,14 +102,6 @@ def _move_streams(location: str, complete: str) -> None:
         sync_directory(complete)
     if os.path.exists(new):
         os.rename(new, old)
-
-
-def _give_to_owner(location: str, folder: str) -> None:
-    from streamlog.storage.file_locks import give_to_owner_of
-
-    for parent, _, files in os.walk(folder):
-        for path in (parent, *(os.path.join(parent, name) for name in files)):
-            give_to_owner_of(location, path)
 
 
 def _remove_tree(path: str) -> None:

@@ -180,6 +180,28 @@ def test_fork_and_interpreter_exit(tmp_path: Path, end: str) -> None:
     assert messages.count("parent") == 1
 
 
+WORKERS = """
+import logging, multiprocessing, sys, streamlog
+from streamlog import connectors
+with streamlog.open(sys.argv[1], shared=True) as cluster:
+    logging.getLogger().addHandler(connectors.LogHandler(cluster, "lines"))
+    for name in ("first", "second"):
+        logging.error("starting %s", name)
+        worker = multiprocessing.get_context("fork").Process(target=logging.error, args=(name,))
+        worker.start()
+        worker.join()
+"""
+
+
+def test_forked_workers_of_a_shared_cluster_log_each_record_once(tmp_path: Path) -> None:
+    subprocess.run(
+        [sys.executable, "-c", WORKERS, tmp_path], env={**os.environ, "PYTHONPATH": str(ROOT)}, check=True
+    )
+    with streamlog.open(tmp_path) as cluster:
+        messages = sorted(line["message"] for line in lines(cluster))
+    assert messages == ["first", "second", "starting first", "starting second"]
+
+
 def test_over_kafkas_protocol(cluster, logger) -> None:
     pytest.importorskip("confluent_kafka")
     with cluster.listen() as listener, streamlog.connect(f"kafka://127.0.0.1:{listener.port}") as client:

@@ -62,7 +62,9 @@ class DirectoryAdmin:
         self._backend = backend
 
     def path(self) -> Path:
-        return self._backend.directory.path
+        from pathlib import Path
+
+        return Path(self._backend.directory.given_location)
 
     def groups(self) -> list[str]:
         groups = self._backend.coordinator.groups()

@@ -17,6 +17,7 @@ Invariants:
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from enum import Enum
 from functools import partial
@@ -93,7 +94,7 @@ class SharedDirectory:
         plugin: Callable[[str], Handler],
     ) -> None:
         """Prepare the opening. `plugin` is passed to the host."""
-        self.location = location
+        self.location, self.given_location = os.path.realpath(location), location
         self.terms = terms
         self.role = role
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
@@ -178,7 +179,7 @@ class SharedDirectory:
         pid = read_owner(self.location).pid
         return StreamlogTimeoutError(
             f"cannot open {self.location}: its owner, process {pid}, did not respond within {OPENING_MS_MAX} "
-            "ms; check that it is not stopped",
+            "ms; check that it is not stopped, and restart it if LOCK or the socket OWNER was deleted",
             timeout_ms=OPENING_MS_MAX,
             pid=pid,
         )
@@ -217,7 +218,8 @@ class SharedDirectory:
         if self._is_handing_over:
             return None
         self._check_not_deleted()
-        connection = self._transport.connect(self.location) if read_owner(self.location).shared else None
+        owner = read_owner(self.location)  # it names no process if LOCK was deleted
+        connection = self._transport.connect(self.location) if owner.shared or owner.pid is None else None
         if connection is not None:
             self._ownerless_since_ms = None
             try:
@@ -304,7 +306,6 @@ class SharedDirectory:
             )
             undo.insert(1, local.close)
             local.own_name = local.incarnation if guest is None else guest.own_name
-            directory.give_away()
             handlers = self.handlers if guest is None and not self.terms.adopts else []
             hand_over = self._hand_over if self.role is Role.COMMAND else None
             host = Host(local, self._transport, listener, handlers, self._plugin, hand_over)
@@ -447,7 +448,7 @@ class SharedAdmin:
     def path(self) -> Any:
         from pathlib import Path
 
-        return Path(self._shared.location)
+        return Path(self._shared.given_location)
 
     def summary(self) -> str:
         if self._shared.backend is None:

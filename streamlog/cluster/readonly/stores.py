@@ -25,6 +25,7 @@ from streamlog.storage import log
 from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import can_register_reader
 
 
@@ -147,6 +148,8 @@ def open_stores(directory: ClusterDirectory, config: ClusterConfig, *, skips_cor
         for environment in opened:
             environment.close()
         raise
+    finally:
+        give_away(directory.location)  # LMDB's lock files may be new
 
 
 def audit_environments(

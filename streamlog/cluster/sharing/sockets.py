@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.cluster.sharing.frames import FRAME_BYTES_MAX, split
 from streamlog.runtime import Runtime, new_reentrant_lock
 from streamlog.storage.directory import OWNER_SOCKET
-from streamlog.storage.file_locks import give_to_owner_of
+from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import FILE_MODE, failed
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class SocketListener:
             with _address(location) as address:
                 self.socket.bind(address)
             os.chmod(self._path, FILE_MODE)
-            give_to_owner_of(location, self._path)
+            give_away(location)
             self._file = os.stat(self._path)
             self.socket.listen(BACKLOG)
             self.socket.setblocking(False)

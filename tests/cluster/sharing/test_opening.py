@@ -204,8 +204,61 @@ def test_what_root_creates_belongs_to_the_owner_of_the_directory(directory):
     directory.path.mkdir()
     os.chown(directory.path, 12345, 12345)
     directory.owner()
-    directory.guest()
-    assert {path.lstat().st_uid for path in directory.path.rglob("*")} == {12345}
+    with directory.guest().state_store("own"):
+        assert {path.lstat().st_uid for path in directory.path.rglob("*")} == {12345}
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("options", [{}, {"mode": "r"}])
+def test_root_does_not_lock_the_owner_out_of_a_backup(tmp_path, options):
+    with streamlog.open(tmp_path / "original") as cluster:
+        cluster.backup(path := tmp_path / "copy")
+    (tmp_path / "elsewhere").touch()
+    for file in (path, *path.rglob("*")):
+        os.chown(file, 12345, 12345)
+    (path / "link").symlink_to(tmp_path / "elsewhere")
+    with streamlog.open(path, **options):
+        assert {file.lstat().st_uid for file in path.rglob("*")} == {12345}
+    assert (tmp_path / "elsewhere").stat().st_uid == 0
+
+
+SECOND = """
+import sys, streamlog
+try:
+    with streamlog.open(sys.argv[1], shared=sys.argv[2] == "shared") as cluster, cluster.producer() as producer:
+        producer.send("t", b"second").result()
+        print("owner" if cluster.is_owner else "guest")
+except streamlog.errors.ClusterLockedError as error:
+    print(error)
+"""
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_deleting_the_lock_file_gives_no_second_owner(tmp_path, is_shared):
+    def second(role):
+        return subprocess.check_output([sys.executable, "-c", SECOND, tmp_path, role], text=True)
+
+    with streamlog.open(tmp_path, shared=is_shared) as cluster:
+        cluster.create_topic("t")
+        (tmp_path / "LOCK").unlink()
+        assert "LOCK file was deleted or replaced" in second("exclusive")
+        assert not is_shared or second("shared") == "guest\n"
+        assert len(cluster.topic("t")[0].read()) == is_shared
+    assert second("exclusive") == "owner\n"
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+def test_link_in_the_path_is_resolved_once(tmp_path, is_shared):
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+    (tmp_path / "current").symlink_to("old")
+    with streamlog.open(tmp_path / "current/data", shared=is_shared) as cluster:
+        (tmp_path / "current").unlink()
+        (tmp_path / "current").symlink_to("new")
+        cluster.add_broker()
+        cluster.state_store("own").close()
+        assert cluster.path == tmp_path / "current/data"
+    assert list((tmp_path / "new").iterdir()) == [] and (tmp_path / "old/data/broker-1").is_dir()
 
 
 @pytest.mark.parametrize("data", [b"\0\0\0\3abc", b"\xff\xff\xff\xff", bytes(frames.encode(frames.Listen()))])
