@@ -16,7 +16,6 @@ import zlib
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
@@ -31,7 +30,7 @@ from streamlog.client.cluster.letters import (
     own_headers,
 )
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
-from streamlog.client.groups.resent_copies import GROUP, copy_headers, record_for
+from streamlog.client.groups.resent_copies import GROUP, committed_among, copy_headers, record_for
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -225,6 +224,7 @@ class _Run:
         self._cluster, self._topic, self._to, self._skip = cluster, topic, to, skip
         self._destinations: dict[str, _Destination | None] = {}
         self._has_marks_topic = False
+        self._is_committed: dict[tuple[str, int, int], bool] = {}
         self.topics: Counter[str] = Counter()
         self.skipped = 0
         self.log = LimitedLog("streamlog.connectors", f"resending {topic!r}", runtime_of(cluster).clock)
@@ -273,6 +273,9 @@ class _Run:
     ) -> tuple[list[Record], list[Record | None], ConfigError | None]:
         """Return the letters before the first unusable one, their originals (None to skip) and its error."""
         originals: list[Record | None] = []
+        for destination in filter(None, self._destinations.values()):
+            destination.is_stale = True
+        self._is_committed = self._outcomes([letter for letter in letters if progress.is_pending(letter)])
         for index, letter in enumerate(letters):
             try:
                 if progress.is_pending(letter):
@@ -282,6 +285,28 @@ class _Run:
                     return letters[:index], originals, error
                 originals.append(None)
         return letters, originals, None
+
+    def _outcomes(self, letters: list[Record]) -> dict[tuple[str, int, int], bool]:
+        """Return whether each letter's original is committed. A read_uncommitted group also fails on aborted ones."""
+        places = set()
+        for about in map(_about, letters):
+            destination, number, offset = (
+                self._destination(about.get("topic")),
+                about.get("partition", ""),
+                about.get("offset", ""),
+            )
+            if (
+                destination
+                and number.isdecimal()
+                and offset.isdecimal()
+                and destination.keeps_all(int(number))
+            ):
+                places.add((about["topic"], int(number), int(offset)))
+        if not places:
+            return {}
+        with suppress(AuthorizationError), self._cluster.consumer(isolation_level="read_committed") as reader:
+            return committed_among(reader, [Record(*place) for place in sorted(places)])
+        return {}
 
     def _commit(
         self,
@@ -314,11 +339,7 @@ class _Run:
 
     def _original(self, letter: Record) -> Record | None:
         """Return the record to send for a letter, or None if it is obsolete. Raise `ConfigError` if it is unusable."""
-        about = {
-            found[1]: (value or b"").decode("utf-8", "replace")
-            for name, value in letter.headers
-            if (found := ERROR_HEADER.fullmatch(name))
-        }
+        about = _about(letter)
         where = f"{letter.topic}-{letter.partition}@{letter.offset}"
         origin, number = about.get("topic", ""), about.get("partition", "")
         if VALUE_LEFT_OUT in letter.headers:
@@ -350,21 +371,42 @@ class _Run:
             value=letter.value,
             headers=own_headers(letter),
         )
-        if destination is not None and about.get("offset", "").isdecimal():  # else a source never wrote it
-            if destination.is_superseded(original, int(about["offset"])):
-                self.log.warn(
-                    "obsolete letters", "skipped %s, because its key has a later record in %r", where, origin
-                )
-                return None
-            return destination.fitting(destination.copy_for(_failed_group(about), original), where)
-        destination = self._destination(original.topic)
-        return original if destination is None else destination.fitting(destination.dated(original), where)
+        return self._to_send(original, about, where, was_written=destination is not None)
+
+    def _to_send(
+        self, original: Record, about: dict[str, str], where: str, was_written: bool
+    ) -> Record | None:
+        """Return the record to write for a letter's original, or None with a warning if it is obsolete."""
+        destination, offset = self._destination(original.topic), about.get("offset", "")
+        if destination is None:
+            return original
+        is_copy = was_written and offset.isdecimal()  # otherwise a source has never written it
+        if is_copy and not self._is_committed.get((original.topic, original.partition, int(offset)), True):
+            reason = "its original was aborted or is gone from"
+        elif (
+            destination.is_superseded(original, int(offset))
+            if is_copy
+            else destination.has_later_record(original)
+        ):
+            reason = "its key has a later record in"
+        else:
+            record = (
+                destination.copy_for(_failed_group(about), original)
+                if is_copy
+                else destination.dated(original)
+            )
+            return destination.fitting(record, where)
+        self.log.warn("obsolete letters", "skipped %s, because %s %r", where, reason, original.topic)
+        return None
 
 
 class _Latest(NamedTuple):
     offset: int
     timestamp: int
     checksum: int
+
+
+_LatestByKey = dict[bytes | None, dict[int, _Latest]]
 
 
 def _checksum(record: Record) -> int:
@@ -382,16 +424,38 @@ class _Destination:
         self._is_compacted = "compact" in config.get("cleanup.policy", "")
         self._bytes_max = int(config.get("max.message.bytes", LETTER_BYTES_MAX))
         self._checked: set[str | None] = set()
+        self._stable: _LatestByKey = {}
+        self._unstable: _LatestByKey = {}
+        self._next_offsets: dict[TopicPartition, int] = {}
+        self.is_stale = True
+        """Whether the topic may have records that were not read yet."""
 
-    @cached_property
-    def _latest(self) -> dict[bytes | None, dict[int, _Latest]]:
-        """The latest record of each key, by partition. A key can be in several after partitions were added."""
-        latest: dict[bytes | None, dict[int, _Latest]] = {}
-        with _reader(self._cluster, self._topic) as consumer:
+    def _latest_of(self, key: bytes | None) -> dict[int, _Latest]:
+        """Return a key's latest record in each partition. It can be in several after partitions were added."""
+        if self.is_stale:
+            self._unstable = {}
+            self._next_offsets = self._read(self._stable, "read_committed")
+            self._read(self._unstable, "read_uncommitted")  # an open transaction hides even committed records
+            self.is_stale = False
+        return self._stable.get(key, {}) | self._unstable.get(key, {})
+
+    def _read(self, latest: _LatestByKey, isolation_level: str) -> dict[TopicPartition, int]:
+        with _reader(self._cluster, self._topic, isolation_level) as consumer:
+            for tp, offset in self._next_offsets.items():
+                consumer.seek(tp, offset)
             for record in consumer:
                 found = _Latest(record.offset, record.timestamp, _checksum(record))
                 latest.setdefault(record.key, {})[record.partition] = found
-        return latest
+            return {tp: consumer.position(tp) for tp in consumer.assignment}
+
+    def keeps_all(self, partition: int) -> bool:
+        """Return whether a partition exists, and only an aborted transaction can hide one of its offsets."""
+        return partition < self.partitions and not self._is_compacted
+
+    def has_later_record(self, original: Record) -> bool:
+        """Return whether a record from another topic would replace a later one in a compacted topic."""
+        records = self._latest_of(original.key).values() if self._is_compacted else ()
+        return any(record.timestamp > original.timestamp for record in records)
 
     def is_superseded(self, original: Record, offset: int) -> bool:
         """Return whether a copy would undo a later update or deletion in a compacted topic.
@@ -400,7 +464,7 @@ class _Destination:
         """
         if not self._is_compacted:
             return False
-        others = dict(self._latest.get(original.key, {}))
+        others = self._latest_of(original.key)
         own = others.pop(original.partition, None)
         if own is not None:
             is_original = (own.offset, own.checksum) == (offset, _checksum(original))
@@ -474,6 +538,15 @@ class _Destination:
         return False
 
 
+def _about(letter: Record) -> dict[str, str]:
+    """Return a letter's error headers without their prefix."""
+    return {
+        found[1]: (value or b"").decode("utf-8", "replace")
+        for name, value in letter.headers
+        if (found := ERROR_HEADER.fullmatch(name))
+    }
+
+
 def _failed_group(about: dict[str, str]) -> str | None:
     """Return the group whose handler, application or sink wrote a letter with these error headers."""
     connector = about.get("connector.name")
@@ -488,12 +561,14 @@ def _marks_topic(topic: str) -> str:
     return f"connect-resent-{topic}"
 
 
-def _reader(cluster: Cluster, topic: str, **options: Any) -> Consumer:
-    """Create a consumer of the committed records that a topic has now."""
+def _reader(
+    cluster: Cluster, topic: str, isolation_level: str = "read_committed", **options: Any
+) -> Consumer:
+    """Create a consumer of the records that a topic has now."""
     partitions = [partition.topic_partition for partition in cluster.topic(topic)]
     consumer = cluster.consumer(
         stop_at_end=True,
-        isolation_level="read_committed",
+        isolation_level=isolation_level,
         auto_offset_reset="earliest",
         enable_auto_commit=False,
         **options,

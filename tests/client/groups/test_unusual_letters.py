@@ -419,3 +419,44 @@ def test_finite_sink_ends_although_its_input_never_pauses(cluster):
         worker.sink("s", lambda records: put(cluster, "orders", b"x"), "orders")
         worker.run(stop_at_end=True)
     assert sum(cluster.consumer_group("connect-s").lag().values()) == 1
+
+
+def test_resend_sees_an_update_behind_an_open_transaction(cluster):
+    cluster.create_topic("prices", 2, cleanup_policy="compact")
+    put(cluster, "prices", b"old")
+    cluster.consumer_group("g", ["prices"]).run(fail, dead_letters="dead", stop_at_end=True)
+    with cluster.producer(transactional_id="slow") as producer, producer.transaction():
+        producer.send("prices", b"other", key=b"bob", partition=1).result()
+        put(cluster, "prices", b"new")
+        assert connectors.resend(cluster, "dead").skipped == 1
+
+
+def test_resend_to_another_compacted_topic_keeps_later_records(cluster):
+    cluster.create_topic("prices", 2, cleanup_policy="compact")
+    with cluster.producer() as producer:
+        producer.send("orders", b"old", key=b"ann", timestamp=1)
+    cluster.consumer_group("g", ["orders"]).run(fail, dead_letters="dead", stop_at_end=True)
+    cluster.delete_topic("orders")
+    put(cluster, "prices", b"new")
+    assert connectors.resend(cluster, "dead", to="prices").skipped == 1
+
+
+def test_letter_of_an_aborted_record_is_not_resent(cluster, caplog):
+    with cluster.producer(transactional_id="t") as producer, pytest.raises(KeyError), producer.transaction():
+        producer.send("orders", b"aborted", partition=1).result()
+        raise KeyError
+    put(cluster, "orders", b"committed")
+    cluster.consumer_group("g", ["orders"]).run(fail, dead_letters="dead", stop_at_end=True)
+    assert connectors.resend(cluster, "dead") == connectors.Resent({"orders": 1}, 1)
+    assert "its original was aborted" in caplog.text
+
+
+def test_letter_topic_can_be_deleted_between_two_failures(cluster):
+    def handle(record):
+        if record.value == b"2":
+            cluster.delete_topic("dead")
+        raise ValueError
+
+    put(cluster, "orders", b"1"), put(cluster, "orders", b"2")
+    cluster.consumer_group("g", ["orders"]).run(handle, dead_letters="dead", stop_at_end=True)
+    assert values(cluster, "dead") == [b"2"]
