@@ -44,6 +44,7 @@ from streamlog.errors import (
     PolicyViolationError,
     ReplicaNotAvailableError,
     StreamlogError,
+    StreamlogTimeoutError,
     UnknownTopicOrPartitionError,
 )
 from streamlog.runtime import WARNING, Logger, Service
@@ -61,6 +62,8 @@ ResultT = TypeVar("ResultT")
 FIRST_RUN_AFTER_MS: Final = 30_000
 """The maximum delay of the first run, so that it does not slow startup (log.initial.task.delay.ms)."""
 BUSY_POLL_MS: Final = 1
+STABLE_WAIT_MS: Final = 5_000
+"""The time for which `compact` waits for open transactions and for replication."""
 STALE_READERS_MS: Final = 60_000
 """The interval between checks for killed readers, whose snapshots pin freed pages and grow the file."""
 
@@ -119,9 +122,10 @@ class Housekeeping:
         return self._run_exclusively(force=True)
 
     def compact(self, topic: str) -> CleanerReport:
-        """Compact every running replica of a topic up to its last stable offset, however recent that is.
+        """Compact every running replica of a topic up to its end, however recent that is.
 
-        Raises PolicyViolationError if the topic is not compacted, or the errors of `run_now`.
+        Raises PolicyViolationError if the topic is not compacted, StreamlogTimeoutError if its end is not stable,
+        or the errors of `run_now`.
         """
         self._cluster.check_usable()
         if not self._cluster.topic_config(topic).compacts:
@@ -131,12 +135,29 @@ class Housekeeping:
         return self._exclusively(lambda: self._compact_to_end(topic))
 
     def _compact_to_end(self, topic: str) -> CleanerReport:
-        changes = [
-            self._compact(broker, broker.partition(topic, number), force=True, to_end=True)
+        replicas = [
+            broker.partition(topic, number)
             for number, image in enumerate(self._cluster.topic(topic).partitions)
             for broker in self._cluster.brokers
             if broker.id in image.replicas and not broker.paused
         ]
+        ends: dict[int, int] = {}
+        for replica in replicas:
+            ends[replica.number] = max(ends.get(replica.number, 0), replica.state.log_end_offset)
+        runtime = self._cluster.runtime
+        deadline_ms = runtime.clock.monotonic_ms() + STABLE_WAIT_MS
+        while (
+            behind := [
+                replica for replica in replicas if replica.state.last_stable_offset < ends[replica.number]
+            ]
+        ) and runtime.clock.monotonic_ms() < deadline_ms:
+            runtime.waiter().wait(BUSY_POLL_MS)
+        changes = [self._compact(replica.home, replica, force=True, to_end=True) for replica in replicas]
+        if behind:
+            raise StreamlogTimeoutError(
+                f"{behind[0].name} was compacted only up to offset {behind[0].state.last_stable_offset}, because a "
+                "transaction is open or a replica is behind; try again later"
+            )
         return CleanerReport(0, sum(change is not None for change in changes), -sum(filter(None, changes)))
 
     def save_folds(self) -> int:

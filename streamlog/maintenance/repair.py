@@ -26,7 +26,7 @@ from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE
 from streamlog.storage.journal_inspection import Inspection, Replay, inspect
 from streamlog.storage.keys import LOG_ID_MAX
 from streamlog.storage.recovery import apply_replay
-from streamlog.storage.verification import verify_environment
+from streamlog.storage.verification import check_structure, verify_environment
 
 DISCARDED_PREFIX: Final = "discarded-"
 
@@ -72,7 +72,7 @@ def _needed_replay(found: Inspection, name: str) -> Replay | None:
     replay, folder = found.replays.get(name), os.path.join(found.location, name)
     if replay is not None and replay.discarded_commits < 0:
         return replay
-    problem = _first_problem(folder)
+    problem = _first_problem(folder, checks_batches=replay is not None)
     if problem and replay is None:
         raise CorruptStoreError(
             f"{folder} cannot be repaired: {found.damage}, and the store itself is damaged ({problem}). Nothing "
@@ -83,12 +83,14 @@ def _needed_replay(found: Inspection, name: str) -> Replay | None:
     return replay if problem else None
 
 
-def _first_problem(folder: str) -> str:
+def _first_problem(folder: str, *, checks_batches: bool) -> str:
+    """Without a replay to prefer, corrupt batches are no reason to give a store up. Reading them is an error."""
     problems: list[object] = [*verify_file(folder)]
     if not problems:
         with closing(Environment.open(folder, read_only=True, allow_network_fs=True)) as store:
             # Any log may be compacted. A missing batch still shows in its log's size.
-            problems += verify_environment(store, compacted=range(LOG_ID_MAX + 1)).problems
+            check = verify_environment if checks_batches else check_structure
+            problems += check(store, compacted=range(LOG_ID_MAX + 1)).problems
     return str(problems[0]) if problems else ""
 
 

@@ -37,7 +37,9 @@ def restore(copy: str, path: str, *, force: bool = False) -> DirectoryReport:
         report = verify_cluster(reader)
         if report.problems:
             raise CorruptStoreError(
-                f"the backup {copy} is damaged ({report.problems[0]}), so {path} was not modified", path=copy
+                f"the backup {copy} is damaged ({report.problems[0]}), so {path} was not modified. To use its intact "
+                "records all the same, move the directory away and put the backup in its place",
+                path=copy,
             )
         _make_cluster_directory(location)
         with exclusively(location, "restore"):

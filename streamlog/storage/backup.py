@@ -12,7 +12,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import StorageError, StreamlogTimeoutError
+from streamlog.errors.wording import plural
+from streamlog.runtime import WARNING, Logger
 from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, sync_directory
+from streamlog.storage.keys import is_corrupt_batch
 
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment, Snapshot
@@ -93,11 +96,15 @@ def copy_into(
 
 
 def _put_all(snapshot: Snapshot, copy: Environment) -> None:
-    transaction, written_bytes = copy.write(), 0
+    transaction, written_bytes, corrupt = copy.write(), 0, 0
     for key, value in snapshot.cursor():
+        corrupt += is_corrupt_batch(key, value)
         transaction.transaction.put(key, value, append=True)  # appending in key order fills the pages
         written_bytes += len(value)
         if written_bytes >= COMMIT_EVERY_BYTES:
             transaction.commit()
             transaction, written_bytes = copy.write(), 0
     transaction.commit()
+    if corrupt:
+        message = "%s has %s, and so has its copy; run `streamlog verify`, and keep your earlier backups"
+        Logger().log(WARNING, message, snapshot.environment.location, plural(corrupt, "corrupt batch"))

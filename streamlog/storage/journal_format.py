@@ -255,9 +255,13 @@ def meta_pages_of(meta: bytes) -> list[bytes]:
 
 def root_crc(descriptor: int, meta: bytes) -> int:
     """Return the checksum of a snapshot's root page, or 0 if the store is empty."""
+    return int(crc32c(root_page(descriptor, meta)))
+
+
+def root_page(descriptor: int, meta: bytes) -> bytes:
     page_bytes, root = page_bytes_of(meta), META.unpack(meta)[_MAIN_ROOT]
     is_empty = root == 2 ** (8 * Struct("N").size) - 1
-    return 0 if is_empty else int(crc32c(os.pread(descriptor, page_bytes, root * page_bytes)))
+    return b"" if is_empty else os.pread(descriptor, page_bytes, root * page_bytes)
 
 
 def write_all(descriptor: int, data: bytes, position: int) -> None:

@@ -19,10 +19,10 @@ from typing import Final
 
 import msgspec
 
-from streamlog.errors import CorruptStoreError, StreamlogError
+from streamlog.errors import CorruptStoreError
 from streamlog.errors.wording import plural
-from streamlog.format.batch import parse_batch
 from streamlog.storage import journal_format as layout
+from streamlog.storage.bit_errors import corrected
 from streamlog.storage.filesystem import DATA_FILE, METADATA, store_names
 from streamlog.storage.journal_format import (
     FRAME,
@@ -34,7 +34,7 @@ from streamlog.storage.journal_format import (
     SteadyStore,
     Unclosed,
 )
-from streamlog.storage.keys import BATCH_START, CHECKPOINT_BASE, KEY
+from streamlog.storage.keys import is_corrupt_batch
 
 SECTOR_BYTES: Final = 512
 _SEQUENCE_BYTES: Final = slice(FRAME.size + 1, FRAME.size + 10)
@@ -174,13 +174,16 @@ def _plan_replays(found: Inspection, state: SteadyState, entries: list[JournalEn
 
 
 def commits_since(file: str, steady: SteadyStore) -> int | None:
-    """Return how many commits a data file has after a snapshot, or None if it does not contain the snapshot."""
+    """Return how many commits a data file has after a snapshot, or None if it does not contain the snapshot.
+
+    One flipped bit in the root page does not make it another file.
+    """
     try:
         with open(file, "rb", buffering=0) as opened:
             descriptor = opened.fileno()
             if (
                 os.fstat(descriptor).st_size < steady.file_bytes
-                or layout.root_crc(descriptor, steady.meta) != steady.root_crc
+                or corrected(layout.root_page(descriptor, steady.meta), steady.root_crc) is None
             ):
                 return None
             metas = layout.valid_metas(descriptor, layout.page_bytes_of(steady.meta))
@@ -267,10 +270,4 @@ class _Ring:
 
 def _has_intact_batches(entry: JournalEntry) -> bool:
     """Check a correction with the batches' own CRCs. In a long torn entry, one bit can fit by chance."""
-    try:
-        for key, value in entry.items():
-            if value is not None and len(key) == KEY.size and KEY.unpack(key)[1] < CHECKPOINT_BASE:
-                parse_batch(value, position=BATCH_START)
-    except StreamlogError:
-        return False
-    return True
+    return not any(is_corrupt_batch(key, value) for key, value in entry.items() if value is not None)

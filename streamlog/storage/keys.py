@@ -24,6 +24,9 @@ from typing import Final
 
 import msgspec
 
+from streamlog.errors import StreamlogError
+from streamlog.format.batch import parse_batch
+
 
 class Field(msgspec.Struct, frozen=True, gc=False):
     """One field of a layout. `code` is its struct format code, or None for all remaining bytes."""
@@ -148,3 +151,14 @@ unpack_running_max: Final = BATCH_VALUE_PREFIX.unpack_from
 def checkpoint_key(log_id: int, kind: int) -> bytes:
     """Return the key of one of a log's checkpoints."""
     return pack_key(log_id, CHECKPOINT_BASE + kind)
+
+
+def is_corrupt_batch(key: bytes | memoryview, value: bytes | memoryview) -> bool:
+    """Return whether an entry of a store is a batch with a wrong size or CRC."""
+    if len(key) != KEY.size or unpack_key(key)[1] >= CHECKPOINT_BASE:
+        return False
+    try:
+        parse_batch(value, position=BATCH_START)
+    except StreamlogError:
+        return True
+    return False

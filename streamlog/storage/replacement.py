@@ -42,6 +42,13 @@ def staged(location: str) -> Iterator[str]:
     A `streams` folder in it replaces that of the directory, which is otherwise deleted. The caller is alone in
     the directory, and syncs the files that it writes. Raises OSError or StorageError.
     """
+    for name in (STREAMS, *store_names(location)):
+        if os.path.islink(path := os.path.join(location, name)) or os.path.ismount(path):
+            raise StorageError(
+                f"{path} is a symbolic link or a mount point, so its files cannot be replaced atomically; nothing "
+                "was replaced; move them into the directory first",
+                path=location,
+            )
     partial = os.path.join(location, _PARTIAL)
     os.mkdir(partial, DIRECTORY_MODE)
     try:

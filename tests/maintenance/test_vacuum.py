@@ -137,3 +137,28 @@ def test_interrupted_vacuum_loses_nothing(tmp_path):
         assert values_in(path) == VALUES and not list(path.glob("REPLACEMENT*"))
         with streamlog.open(path) as cluster, cluster.state_store("own") as store:
             assert store.get(b"key") == b"value"
+
+
+def test_own_state_store_may_be_named_like_a_disk_store(tmp_path):
+    with streamlog.open(tmp_path) as cluster, cluster.state_store("totals~2024") as store:
+        store.write([(b"key", b"value")])
+    streamlog.vacuum(tmp_path)
+    with streamlog.open(tmp_path) as cluster, cluster.state_store("totals~2024") as store:
+        assert store.get(b"key") == b"value"
+
+
+@pytest.mark.parametrize("name", ["streams", "broker-0"])
+def test_linked_folder_is_refused_before_anything_is_replaced(tmp_path, name):
+    path = crashed(tmp_path)
+    (path / "streams").mkdir()
+    (path / name).rename(tmp_path / "elsewhere")
+    (path / name).symlink_to(tmp_path / "elsewhere")
+    with pytest.raises(StorageError, match="symbolic link"):
+        streamlog.vacuum(path)
+    assert values_in(path) == VALUES
+
+
+def test_commands_wait_for_the_high_watermark_after_a_kill(tmp_path):
+    path = crashed(tmp_path, brokers=3)
+    assert main(["topics", "delete-records", "t", "--before", "latest", "--dir", str(path)]) == 0
+    assert values_in(path) == []

@@ -2,12 +2,15 @@
 
 import os
 import random
+import re
 import shutil
 from collections import defaultdict
+from contextlib import suppress
 
 import pytest
 from google_crc32c import value as crc32c
 
+import streamlog
 from streamlog.cluster.readonly.verification import verify_directory
 from streamlog.errors import StreamlogError
 from streamlog.storage import journal_format as layout
@@ -121,3 +124,33 @@ def test_flipped_bit_in_another_file_is_harmless_or_reported(tmp_path, is_closed
             assert verify_directory(path).problems or values_in(path) == VALUES, (file, name)
         except StreamlogError as error:
             assert str(path) in str(error)
+
+
+def test_flipped_bit_in_an_old_record_costs_only_its_batch_after_a_kill(tmp_path, caplog):
+    with streamlog.open(tmp_path / "live") as cluster, cluster.producer() as producer:
+        cluster.create_topic("old")
+        producer.send("old", b"old record")
+    path = crashed(tmp_path)
+    file = path / "broker-0/data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"old record", b"old secord"))
+    assert values_in(path) == VALUES
+    with streamlog.open(path, mode="r") as reader:
+        reader.backup(tmp_path / "copy")
+    assert "has 1 corrupt batch, and so has its copy" in caplog.text
+
+
+@pytest.mark.parametrize(("position", "bit"), [(7, 1), (23, 0), (23, 2)])
+def test_flipped_bit_in_the_index_of_aborted_transactions_is_reported(tmp_path, position, bit):
+    with streamlog.open(tmp_path / "live") as cluster, cluster.producer(transactional_id="x") as producer:
+        cluster.create_topic("t")
+        for value in (b"first", b"second", b"aborted", b"last"):
+            with suppress(KeyError), producer.transaction():
+                producer.send("t", value).result()
+                if value == b"aborted":
+                    raise KeyError
+        cluster.backup(tmp_path / "copy")
+    file = tmp_path / "copy/broker-0/data.mdb"
+    assert verify_directory(tmp_path / "copy").is_sound
+    entry = re.search(rb"\xc0\0{6}\x05.{8}\0{7}\x04", file.read_bytes(), re.S)
+    flip(file, entry.start() + position, bit)
+    assert "aborted" in str(verify_directory(tmp_path / "copy").problems[0])

@@ -1,7 +1,8 @@
 """Verify a log's producer state.
 
 The PRODUCER_STATE checkpoint plus the headers after it must give the same state as replaying all headers. An
-entry in the index of aborted transactions must refer to a marker of the same producer.
+entry in the index of aborted transactions must refer to an abort marker of the same producer, and cover that
+transaction and no other.
 """
 
 from __future__ import annotations
@@ -15,8 +16,10 @@ import msgspec
 from streamlog.broker.partitions import producer_states
 from streamlog.core.transaction.producer_state import ProducerState
 from streamlog.errors import CorruptRecordError, CorruptStoreError
+from streamlog.format.batch import BatchHeader, ControlType
 from streamlog.storage import log
 from streamlog.storage.aborted import aborted_between
+from streamlog.storage.cleaned_transactions import AbortedTransaction
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import CheckpointKind
 
@@ -36,7 +39,9 @@ def check_producers(environment: Environment, log_id: int) -> Iterator[Finding]:
             checkpoint = log.load_checkpoint(snapshot, log_id)
         except CorruptStoreError:
             return  # already reported
-        end_offset = 0 if checkpoint is None else checkpoint.log_end_offset
+        start_offset, end_offset = (
+            (checkpoint.log_start_offset, checkpoint.log_end_offset) if checkpoint else (0, 0)
+        )
         wrong = list(_checkpoints(snapshot, log_id, end_offset))
         yield from wrong
         try:
@@ -48,16 +53,17 @@ def check_producers(environment: Environment, log_id: int) -> Iterator[Finding]:
     if wrong or table is None:
         return
     states: dict[int, ProducerState] = {}
-    markers = {each.last_offset: each.producer_id for each in aborted}
+    indexed = {each.last_offset: each for each in aborted}
+    previous_markers: dict[int, int] = {}
     try:
-        for producer_id, last_offset, is_control in _fold(environment, log_id, end_offset, states):
-            if last_offset in markers and not (is_control and markers[last_offset] == producer_id):
-                yield (
-                    f"an aborted transaction is indexed at offset {last_offset}, but its producer has no "
-                    "marker there",
-                    f"producer {markers[last_offset]}",
-                    f"producer {producer_id}",
-                )
+        for header, open_offset, is_abort in _fold(environment, log_id, end_offset, states):
+            offset, entry = header.last_offset, indexed.get(header.last_offset)
+            if entry is not None:
+                yield from _check_entry(entry, header, previous_markers, open_offset, is_abort)
+            elif is_abort and open_offset >= 0 and offset >= start_offset:
+                yield f"the transaction that was aborted at offset {offset} is not indexed", "", ""
+            if header.is_control:
+                previous_markers[header.producer_id] = offset
     except CorruptRecordError:
         return  # already reported
     for producer_id, known in sorted(table.states.items()):
@@ -69,6 +75,29 @@ def check_producers(environment: Environment, log_id: int) -> Iterator[Finding]:
                 _facts(found),
                 _facts(known),
             )
+
+
+def _check_entry(
+    entry: AbortedTransaction,
+    header: BatchHeader,
+    previous_markers: dict[int, int],
+    open_offset: int,
+    is_abort: bool | None,
+) -> Iterator[Finding]:
+    """Check an entry against the batch at its last offset. Its first batches may have been deleted."""
+    where = f"an aborted transaction is indexed at offset {entry.last_offset}"
+    lowest = previous_markers.get(entry.producer_id, -1) + 1
+    highest = open_offset if open_offset >= 0 else entry.last_offset
+    if not header.is_control or header.producer_id != entry.producer_id:
+        yield (
+            f"{where}, but its producer has no marker there",
+            f"producer {entry.producer_id}",
+            f"producer {header.producer_id}",
+        )
+    elif is_abort is False:
+        yield f"{where}, but it was committed", "", ""
+    elif not lowest <= entry.first_offset <= highest:
+        yield f"{where} with the wrong first offset", f"{lowest} to {highest}", entry.first_offset
 
 
 def _checkpoints(snapshot: log.Reader, log_id: int, end_offset: int) -> Iterator[Finding]:
@@ -87,22 +116,26 @@ def _checkpoints(snapshot: log.Reader, log_id: int, end_offset: int) -> Iterator
 
 def _fold(
     environment: Environment, log_id: int, end_offset: int, states: dict[int, ProducerState]
-) -> Iterator[tuple[int, int, bool]]:
-    """Apply all headers to `states`, yielding (producer id, last offset, is_control) for each batch."""
+) -> Iterator[tuple[BatchHeader, int, bool | None]]:
+    """Apply all headers to `states`.
+
+    Yield each with the first offset of its producer's open transaction, or -1, and whether it is an abort marker.
+    That is None for data, and for a marker that compaction has emptied.
+    """
     offset = 0
     while True:
+        batches = []
         with environment.snapshot() as snapshot:
-            headers = [
-                each.header for each in islice(log.iterate_headers(snapshot, log_id, offset), HEADERS_MAX)
-            ]
+            stored = islice(log.iterate_headers(snapshot, log_id, offset), HEADERS_MAX)
+            headers = [each.header for each in stored if each.header.base_offset < end_offset]
             for header in headers:
-                if header.base_offset >= end_offset:
-                    continue
+                before, is_abort = states.get(header.producer_id), None
+                if header.is_control and header.record_count:
+                    marker = log.read(snapshot, log_id, header.base_offset, header.next_offset, 1)[0]
+                    is_abort = marker.control_record().kind is ControlType.ABORT
+                batches.append((header, -1 if before is None else before.open_offset, is_abort))
                 producer_states.fold(snapshot, log_id, states, header)
-        for header in headers:
-            if header.base_offset >= end_offset:
-                return
-            yield header.producer_id, header.last_offset, header.is_control
+        yield from batches
         if not headers:
             return
         offset = headers[-1].next_offset

@@ -93,6 +93,8 @@ def _delete_records(
     brokers: BrokerCluster, _: bool, name: str, topic_id: str, number: int, offset: int
 ) -> int:
     check_topic_id(brokers.metadata.image, name, topic_id)
+    if brokers.is_replicated:
+        settled_view_of(brokers.partition(name, number))  # the guest may know a higher high watermark
     return brokers.delete_records(name, number, offset)
 
 

@@ -15,11 +15,12 @@ was replaced while it was reading.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Container, Iterable, Iterator, Mapping
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ClusterLockedError
+from streamlog.streams.rows.topology import stores_topic
 from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
@@ -183,7 +184,7 @@ class Disks:
             disk.close()
 
 
-def is_disk_store(name: str) -> bool:
-    """Return whether a state store has one of the names that applications use for their disk stores."""
+def is_disk_store(name: str, topics: Container[str]) -> bool:
+    """Return whether a state store has one of the names that an existing application uses for its disk stores."""
     application, _, number = name.rpartition("~")
-    return bool(application) and number.isdecimal()
+    return number.isdecimal() and stores_topic(application) in topics
