@@ -104,6 +104,8 @@ class Program:
             self.outputs[dead_letters] = None
         self.table_inputs: set[str] = set()
         """The inputs that are tables although no store keeps them, so that each key's order still matters."""
+        self.table_stores: dict[str, str] = {}
+        """For the stores in which a query keeps a table under its stored keys, the table's topic."""
         self.id_headers: dict[str, set[str]] = {}
         """The headers of each input topic that may hold schema ids; see `self_contained`."""
         self.global_tables: list[GlobalTable] = []

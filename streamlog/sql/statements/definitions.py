@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError, TopicAlreadyExistsError
+from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, PRECISION_MAX, SqlType
 from streamlog.sql.lexer import error_at
@@ -57,6 +58,8 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
     if there not in (None, made.name) and "kafka_topic" not in dict(made.options):
         written = _over_topic(written, made, str(there))
         known = declared_in(written, semantics)
+    if before is not None and before.create and before.declared.topic != known.topic:
+        _check_unused(context, text, made, before)
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
     context.catalogue.put(made.name, CatalogueEntry(written, semantics=semantics))
@@ -87,6 +90,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         options.pop(option, None)
     if before is None:  # A replacement must read the same topics as the old query.
         refuse_loop(context, text, made, topic, persistent)
+        _check_leftovers(context, text, made, topic, persistent.topics)
     columns = exact_columns(persistent.columns, options)
     if before is not None:
         columns = _as_before(columns, before.declared.columns or {})
@@ -205,12 +209,7 @@ def drop(context: Context, text: str, part: ScriptStatement, parameters: Paramet
             f"{made.name} is a SOURCE {known.kind}, whose topic is read-only: DROP it without DELETE TOPIC"
         )
         raise error_at(text, made.at, made.width, message)
-    for other in context.catalogue.entries().values():
-        if other.query and other.name != entry.name:
-            used = {source.name.upper() for source in sources_of(query_of(other))}
-            if made.name.upper() in used | {(other.into or "").upper()}:
-                message = f"the query {other.name} uses {made.name}: TERMINATE it first"
-                raise error_at(text, made.at, made.width, message)
+    _check_unused(context, text, made, entry)
     if entry.query:
         context.end(entry)
     context.catalogue.put(made.name, None)
@@ -218,6 +217,52 @@ def drop(context: Context, text: str, part: ScriptStatement, parameters: Paramet
         context.cluster.delete_topic(known.topic)
         context.chains.forget(known.topic)
     return done(f"dropped {made.name}" + (f" and topic {known.topic}" if made.deletes_topic else ""))
+
+
+def _check_unused(
+    context: Context, text: str, made: syntax.Create | syntax.Drop, entry: CatalogueEntry
+) -> None:
+    """Raise SqlError if another query reads or writes a stream or table."""
+    for other in context.catalogue.entries().values():
+        if other.query and other.name != entry.name:
+            used = {source.name.upper() for source in sources_of(query_of(other))}
+            if made.name.upper() in used | {(other.into or "").upper()}:
+                message = f"the query {other.name} uses {made.name}: TERMINATE it first"
+                raise error_at(text, made.at, made.width, message)
+
+
+def _check_leftovers(
+    context: Context, text: str, made: syntax.CreateAs, topic: str, inputs: Collection[str]
+) -> None:
+    """Refuse or warn if a new query would take over the consumer group or the rows of another program."""
+    cluster, log = context.cluster, Logger("streamlog.sql").log
+    read = {tp.topic for tp in cluster.consumer_group(made.name).offsets()}
+    has_rows = (
+        made.kind == "TABLE"
+        and topic in cluster.topics
+        and any(part.high_watermark for part in cluster.topic(topic))
+    )
+    if not (read or has_rows) or context.catalogue.find(made.name) is not None:
+        return  # there is nothing, or another process has just created the same query
+    if foreign := sorted(other for other in read.difference(inputs) if not other.startswith(f"{made.name}-")):
+        message = (
+            f"the consumer group {made.name} belongs to another program, which reads {foreign[0]}; choose another "
+            "name, or delete that group"
+        )
+        raise error_at(text, made.at, made.width, message)
+    if read:
+        log(
+            WARNING,
+            "query %s resumes from the offsets of the existing consumer group with its name",
+            made.name,
+        )
+    if has_rows:
+        log(
+            WARNING,
+            "the topic %r of table %s already has rows, which readers of the topic will see",
+            topic,
+            made.name,
+        )
 
 
 def done(message: str) -> Rows:

@@ -24,6 +24,7 @@ class Parts(NamedTuple):
         move_partitions: The partition count of each of those.
         tables: For each store, the tables whose old rows it retracts or whose rows it mirrors.
         table_topics: The topic of each `app.table`, by store name.
+        mirrored: The same for all stores that have the keys of a table's topic, including those of SQL.
         keyed: The inputs whose partitioning decides which task holds the state of a key.
         shared: The stores after each repartition topic that several steps wrote to in earlier releases.
     """
@@ -35,6 +36,7 @@ class Parts(NamedTuple):
     move_partitions: dict[str, int]
     tables: dict[str, frozenset[str]]
     table_topics: dict[str, str]
+    mirrored: dict[str, str]
     keyed: frozenset[str]
     shared: dict[str, list[str]]
 
@@ -77,6 +79,7 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
         for name, (spec, node) in logged.items()
     }
     sends = {move: topic for plan in plans for move, topic in plan.sends.items()}
+    table_topics = {name: spec.table_topic for name, (spec, _) in topology.stores.items() if spec.table_topic}
     with_stores = [node for _, node in topology.stores.values()]
     unmoved = reached(with_stores, lambda node: () if isinstance(node, RepartitionNode) else node.parents)
     return Parts(
@@ -86,9 +89,8 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
         moves={topic: f"{move.meaning} {_arguments(move, topology.nodes)}" for move, topic in sends.items()},
         move_partitions={topic: move.partitions for move, topic in sends.items()},
         tables={name: tables_of(node) for name, (_, node) in logged.items()},
-        table_topics={
-            name: spec.table_topic for name, (spec, _) in topology.stores.items() if spec.table_topic
-        },
+        table_topics=table_topics,
+        mirrored=program.table_stores | table_topics,
         keyed=_topics(unmoved),
         shared={
             topic: [
@@ -119,5 +121,5 @@ def _topics(nodes: Iterable[Node]) -> frozenset[str]:
 
 
 def _arguments(last: Node, nodes: list[Node]) -> str:
-    before = upstream_of([last])
+    before = {node for node in upstream_of([last]) if not getattr(node, "is_automatic", False)}
     return "; ".join(sorted(node.arguments for node in nodes if node in before and node.arguments))

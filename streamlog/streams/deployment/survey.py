@@ -67,7 +67,7 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         restorable,
         {
             name: _count_undeleted(cluster, topic, changelog, committed, recorded.position.saved_ms)
-            for name, topic in parts.table_topics.items()
+            for name, topic in parts.mirrored.items()
             if not members and (changelog := changelog_topic(application, name)) in existing
         },
     )

@@ -218,7 +218,7 @@ def reads_values(nodes: Sequence[Node]) -> bool:
     """Return whether a program needs the input values, or only needs to know which are null."""
     sources = {node for node in nodes if node.topic is not None}
     return any(
-        node.takes_values
+        node.takes_values or any(need == VALUES or need.startswith(FIELD) for need in node.wanted)
         if node in sources
         else isinstance(node, RepartitionNode) or (node.takes_values and not sources.isdisjoint(node.parents))
         for node in nodes

@@ -562,3 +562,59 @@ def test_sql_function_cannot_change_a_stored_row(cluster):
         "INSERT INTO s VALUES ('a', 1), ('a', 2)"
     )
     assert [tuple(row) for row in cluster.sql("SELECT item FROM r")] == [(3,), (3,)]
+
+
+def test_rebuild_of_one_branch_reads_the_values_that_the_source_decodes(cluster):
+    def build(app, clicks):
+        clicks.group_by(col.page).count("pages")
+        counting(app, clicks)
+
+    send(cluster)
+    run(cluster, build).reset("n")
+    assert rows(run(cluster, build), "n") == each(1)
+
+
+def test_store_can_be_added_and_rebuilt_after_partitions_were_added(cluster):
+    def pages(app, clicks):
+        clicks.group_by(col.page).count("pages")
+
+    def both(app, clicks):
+        pages(app, clicks)
+        counting(app, clicks)
+
+    for _ in range(2):
+        send(cluster)
+        run(cluster, pages)
+        if len(cluster.topic("clicks")) == 2:
+            cluster.topic("clicks").add_partitions(3)
+    built(cluster, both).reset("n")
+    app = run(cluster, both)
+    assert (rows(app, "n"), rows(app, "pages")) == (each(2), {"/": 12})
+
+
+def test_query_is_refused_if_tombstones_were_compacted_unread(cluster):
+    cluster.topic("users").alter_config({"delete.retention.ms": "0"})
+    send(cluster, "users")
+    cluster.sql("CREATE TABLE users (id STRING PRIMARY KEY, page STRING)")
+    cluster.sql("CREATE TABLE pages AS SELECT page, COUNT(*) AS n FROM users GROUP BY page")
+    assert [tuple(row) for row in cluster.sql("SELECT * FROM pages")] == [("/", 6)]
+    cluster.sql("PAUSE pages")
+    for keys, value in (("a", None), *[("bcdef", b'{"page": "/"}')] * 3):
+        with cluster.producer() as producer:
+            producer.send_many("users", [(key.encode(), value) for key in keys])
+        cluster.clean()
+    with pytest.raises(StreamlogError, match="1 row whose deletion compaction removed"):
+        list(cluster.sql("RESUME pages; SELECT * FROM pages"))
+
+
+def test_query_does_not_silently_take_over_the_group_of_another_program(cluster, caplog):
+    send(cluster)
+    run(cluster, counting)
+    cluster.sql("CREATE STREAM clicks (page STRING); CREATE TABLE users (id STRING PRIMARY KEY, page STRING)")
+    with pytest.raises(StreamlogError, match="belongs to another program, which reads clicks"):
+        cluster.sql("CREATE TABLE app AS SELECT * FROM users")
+    cluster.consumer_group("billing", ["clicks"]).run(id, stop_at_end=True)
+    cluster.sql("CREATE STREAM billing AS SELECT * FROM clicks")
+    assert "resumes from the offsets of the existing consumer group" in caplog.text
+    with pytest.raises(StreamlogError, match="the query billing uses clicks"):
+        cluster.sql("CREATE OR REPLACE STREAM clicks (page STRING) WITH (kafka_topic='users')")

@@ -172,7 +172,8 @@ def flow_of(
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
     moves = partitions not in (None, source.partitions)
     converts = _needs_plain_keys(side, is_joined=key is not None)
-    if side.is_table and side.key is not None and not side.has_plain_key and not converts:
+    rewrites_keys = side.is_table and side.key is not None and not side.has_plain_key and not converts
+    if rewrites_keys:
         stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
         side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
     if columns or not side.has_values or side.is_table or converts:
@@ -189,7 +190,9 @@ def flow_of(
         stream = stream.repartition(partitions)
     of: Any = stream
     if side.is_table and keeps:
-        of = stream.to_table(plain_name(f"rows-of-{side.name.lower()}"))
+        of = stream.to_table(store := plain_name(f"rows-of-{side.name.lower()}"))
+        if not (converts or rewrites_keys):
+            app.program.table_stores[store] = source.name
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
     return RowFlow(of, shape, side.is_table, keys, None if moves else source.partitions)
 
