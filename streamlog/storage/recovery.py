@@ -123,7 +123,8 @@ def open_journal(location: str, sync: str, runtime: Runtime) -> Journal:
         if state is None:
             state = _CLEAN
             try:
-                os.ftruncate(descriptor, 0)
+                if os.fstat(descriptor).st_size > RING_START:
+                    os.ftruncate(descriptor, 0)  # old entries would refer to later steady states
                 layout.write_all(descriptor, bytes(RING_START), 0)
             except OSError:
                 os.unlink(path)  # a full directory can be opened only if it has no journal or a whole one

@@ -152,7 +152,7 @@ def test_mount_point_or_symlink_is_rejected_before_copying(
     volume.mkdir()
     link.symlink_to(volume)
     monkeypatch.setattr(os.path, "ismount", lambda path: Path(path) == volume)
-    monkeypatch.setattr(backup, "_copy_instant", lambda *_: pytest.fail("copied for nothing"))
+    monkeypatch.setattr(backup, "copy_stores", lambda *_: pytest.fail("copied for nothing"))
     for location in (volume, link):
         with pytest.raises(StorageError, match=f"choose a new directory inside it, such as {location}/copy"):
             cluster.backup(location)
