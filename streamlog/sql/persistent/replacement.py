@@ -13,8 +13,8 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.nested.query import NestedQuery
+from streamlog.streams.deployment.parts import definitions_of
 from streamlog.streams.running.main_loop import topics_read
-from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -53,7 +53,7 @@ def check_upgrade(
         query.state if isinstance(query := context.planner.query(entry), NestedQuery) else None
         for entry in (before, after)
     ]
-    if meanings_of(old.program) != meanings_of(new.program) or states[0] != states[1]:
+    if definitions_of(old.program) != definitions_of(new.program) or states[0] != states[1]:
         reject(
             "the existing state is incompatible with different groups, windows, aggregates or joins, and with "
             "a different WHERE before them"

@@ -53,6 +53,7 @@ def _resolve(
         return {name: parts.stores[name].signature}
     if finding.kind is Kind.DELETED:
         del manifest.stores[name]
+        manifest.changelogs.pop(name, None)
         return {name: None}
     if finding.kind is Kind.POSITION:
         position = facts.recorded.position

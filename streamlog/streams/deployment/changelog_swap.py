@@ -40,6 +40,8 @@ def finish_swap(cluster: Cluster, application: str, swap: Swap) -> None:
     }
     if skipped:
         commit_offsets(cluster, application, skipped)
+    for store in swap.sources:
+        swap.manifest.changelogs.pop(store, None)
     signatures = {store: swap.manifest.stores[store].signature for store in swap.sources}
     write_recorded(cluster, application, {MANIFEST: swap.manifest, **signatures, SWAP: None})
     for source in swap.sources.values():

@@ -111,7 +111,8 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
         if any(known.inputs.get(topic) != inputs.get(topic) for topic in store.inputs):
             retired[name] = replace(store, retired_at=None)
     renames = {old: new for old, new in known.renames.items() if old not in parts.stores}
-    return Manifest(inputs, retired | parts.stores, parts.moves, renames)
+    changelogs = {name: known.changelogs[name] for name in retired.keys() & known.changelogs.keys()}
+    return Manifest(inputs, retired | parts.stores, parts.moves, renames, changelogs)
 
 
 def retire(store: StorePart, facts: Facts | None) -> StorePart:
@@ -273,13 +274,18 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
 
 def _resumed_store(name: str, parts: Parts, before: StorePart, facts: Facts) -> Iterator[Finding]:
     store = parts.stores[name]
-    partitions = len(facts.topics[changelog_topic(facts.application, name)].first_offsets)
+    changelog, manifest = facts.topics[changelog_topic(facts.application, name)], facts.recorded.manifest
+    topic_id, written = (manifest.changelogs if manifest else {}).get(name, (None, 0))
+    partitions = written if topic_id == changelog.topic_id else len(changelog.first_offsets)
     if before.signature == UNFINISHED:
         yield Finding(Kind.UNFINISHED, name, _unfinished(name), (REBUILD, FULL_RESET))
-    elif partitions != parts.partitions[name]:
+    elif {partitions, len(changelog.first_offsets)} != {parts.partitions[name]}:
+        needed = (
+            len(changelog.first_offsets) if partitions == parts.partitions[name] else parts.partitions[name]
+        )
         problem = (
             f"store {name!r} has {plural(partitions, 'partition')}, but the application now needs "
-            f"{parts.partitions[name]}, so keys would be separated from their state"
+            f"{needed}, so keys would be separated from their state"
         )
         yield Finding(Kind.PARTITIONS, name, problem, (FULL_RESET,))
     elif before.definition != store.definition:

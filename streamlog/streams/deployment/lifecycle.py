@@ -22,6 +22,7 @@ from streamlog.streams.deployment.manifest import (
 )
 from streamlog.streams.deployment.parts import Parts, parts_of
 from streamlog.streams.deployment.survey import survey
+from streamlog.streams.rows.topology import changelog_topic
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -57,6 +58,11 @@ class Deployment:
         if not plan.can_run:
             raise refusal(plan, self._program.is_query)
         for finding in plan.findings:
+            if finding.kind is Kind.ADDED and self.facts.recorded.manifest is None:
+                message = (
+                    "application %r has run before without stores, or its internal topics were deleted: %s"
+                )
+                Logger("streamlog.streams").log(WARNING, message, self._name, finding.problem)
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
                 message = "application %r: %s. To process its input again, reset the application"
@@ -91,6 +97,9 @@ class Deployment:
         if not self.parts.has_state and recorded.manifest is None and not recorded.signatures:
             return
         manifest = next_manifest(self.parts, self.facts)
+        for name in self.parts.stores:
+            changelog = self._cluster.topic(changelog_topic(self._name, name))
+            manifest.changelogs[name] = changelog.topic_id, len(changelog)
         entries: dict[str, object] = {} if manifest == recorded.manifest else {MANIFEST: manifest}
         for name, store in self.parts.stores.items():
             if recorded.signatures.get(name) != store.signature:

@@ -74,6 +74,8 @@ class Manifest(msgspec.Struct, frozen=True):
     """The definition of each repartition topic."""
     renames: dict[str, str] = {}
     """For each store that no longer exists, the one that has taken over its state."""
+    changelogs: dict[str, tuple[str, int]] = {}
+    """The topic ID and partition count of each store's changelog when the application last started with it."""
 
     @property
     def active(self) -> dict[str, StorePart]:

@@ -123,3 +123,12 @@ def _topics(nodes: Iterable[Node]) -> frozenset[str]:
 def _arguments(last: Node, nodes: list[Node]) -> str:
     before = {node for node in upstream_of([last]) if not getattr(node, "is_automatic", False)}
     return "; ".join(sorted(node.arguments for node in nodes if node in before and node.arguments))
+
+
+def definitions_of(program: Program) -> dict[str, tuple[str, str]]:
+    """Return what the check before a start compares for each store that has a changelog."""
+    topology = program.topology
+    return {
+        name: (signature, _arguments(topology.stores[name][1], topology.nodes))
+        for name, signature in meanings_of(program).items()
+    }

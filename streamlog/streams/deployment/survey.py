@@ -39,6 +39,10 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         topics = {
             name: _topic_facts(cluster, name, name in parts.inputs) for name in sorted(wanted & existing)
         }
+    for name, (topic_id, _) in (manifest.changelogs if manifest else {}).items():
+        found = topics.get(changelog := changelog_topic(application, name))
+        if found and found.topic_id != topic_id and not members and not _was_written(cluster, changelog):
+            del topics[changelog]  # it was deleted and created again
     restorable = {
         TopicPartition(topic, number): OffsetAndMetadata(offset, metadata)
         for topic, topic_id, number, offset, metadata in recorded.position.offsets
@@ -53,6 +57,7 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         for topic, definition in moves.items()
         if topic in existing and (topic not in parts.moves or definition not in ("", parts.moves[topic]))
     ]
+    retired = manifest.stores.keys() - manifest.active.keys() if manifest else set()
     return Facts(
         application,
         recorded,
@@ -66,7 +71,9 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
         other_owners(cluster, application, own & existing),
         restorable,
         {
-            name: _count_undeleted(cluster, topic, changelog, committed, recorded.position.saved_ms)
+            name: _count_undeleted(
+                cluster, topic, changelog, committed, 0 if name in retired else recorded.position.saved_ms
+            )
             for name, topic in parts.mirrored.items()
             if not members and (changelog := changelog_topic(application, name)) in existing
         },

@@ -201,8 +201,8 @@ def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) 
         for name, store in manifest.stores.items()
     }
     inputs = {topic: facts.topics[topic].as_input() for topic in parts.inputs} | manifest.inputs
-    return Manifest(
-        inputs, stores | {name: parts.stores[name] for name in names}, manifest.moves, manifest.renames
+    return msgspec.structs.replace(
+        manifest, inputs=inputs, stores=stores | {name: parts.stores[name] for name in names}
     )
 
 

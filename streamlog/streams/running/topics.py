@@ -59,7 +59,11 @@ def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
     for name, (_, node) in program.topology.stores.items():
         if (changelog := changelog_topic(program.name, name)) in existing:
             for move in (origin for origin in origins_of(node) if isinstance(origin, RepartitionNode)):
-                counts.setdefault(repartition_topic(program.name, move.name), len(cluster.topic(changelog)))
+                # Between single partitions, a repartitioning needs no topic, so a missing one says nothing.
+                if any(counts.get(str(origin.topic), 1) > 1 for origin in origins_of(move.parents[0])):
+                    counts.setdefault(
+                        repartition_topic(program.name, move.name), len(cluster.topic(changelog))
+                    )
     return counts
 
 

@@ -618,3 +618,43 @@ def test_query_does_not_silently_take_over_the_group_of_another_program(cluster,
     assert "resumes from the offsets of the existing consumer group" in caplog.text
     with pytest.raises(StreamlogError, match="the query billing uses clicks"):
         cluster.sql("CREATE OR REPLACE STREAM clicks (page STRING) WITH (kafka_topic='users')")
+
+
+def test_changelog_that_was_created_again_counts_as_deleted(cluster):
+    send(cluster)
+    run(cluster, counting)
+    cluster.delete_topic("app-n-changelog")
+    cluster.create_topic("app-n-changelog", 2, cleanup_policy="compact")
+    app, kinds = refused(cluster, counting)
+    assert kinds == ["changelog deleted"]
+    app.reset("n")
+    assert rows(run(cluster, counting), "n") == each(1)
+
+
+def test_partitions_added_to_the_internal_topics_are_refused(cluster):
+    def build(app, clicks):
+        clicks.group_by(col.user).count("n")
+
+    send(cluster)
+    run(cluster, build)
+    for topic in cluster.topics:
+        if topic.endswith(("-changelog", "-repartition")):
+            cluster.topic(topic).add_partitions(3)
+    assert refused(cluster, build)[1] == ["partitions added"]
+
+
+def test_loss_of_all_internal_topics_is_logged(cluster, caplog):
+    send(cluster)
+    run(cluster, counting)
+    for topic in ("app-n-changelog", "app-stores"):
+        cluster.delete_topic(topic)
+    run(cluster, counting)
+    assert "its internal topics were deleted" in caplog.text
+
+
+def test_replacement_with_other_constants_of_an_aggregate_is_rejected(cluster):
+    cluster.sql("CREATE STREAM clicks (page STRING, n INT)")
+    query = "CREATE OR REPLACE TABLE top AS SELECT page, TOPK(n, %d) AS best FROM clicks GROUP BY page"
+    cluster.sql(query % 1)
+    with pytest.raises(StreamlogError, match="the existing state is incompatible"):
+        cluster.sql(query % 3)
