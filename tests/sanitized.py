@@ -5,7 +5,7 @@ Use `make sanitized`, or:
     python -m tests.sanitized [pytest arguments]
 
 The extension is built in a copy of the package, which leaves the optimized build in place. This requires a C
-compiler with sanitizers and takes about 30 seconds.
+compiler with sanitizers and takes about a minute.
 """
 
 from __future__ import annotations
@@ -52,12 +52,14 @@ def main() -> int:
         )
         if built.returncode:
             return built.returncode
+        (root / "leaks.txt").write_text("leak:_pydantic_core\n")  # it leaks a few objects when it is loaded
         environment = {
             **os.environ,
             "PYTHONPATH": scratch,
             "PYTHONMALLOC": "malloc",  # allocate each object separately, not from pools
             # Up to GCC 13, this interceptor can misread a thread-local block, which crashes the leak check.
             "ASAN_OPTIONS": f"intercept_tls_get_addr=0:{os.environ.get('ASAN_OPTIONS', '')}",
+            "LSAN_OPTIONS": f"suppressions={root / 'leaks.txt'}",
             "LD_PRELOAD": f"{library(compiler, 'libasan.so')} {library(compiler, 'libstdc++.so.6')}",
         }
         program = [sys.executable, "-m", "pytest", "-q", "-n", "0", "-p", "no:cacheprovider"]

@@ -27,6 +27,7 @@ from streamlog.errors import (
     ReentrantCallError,
     SerializationError,
 )
+from streamlog.runtime import WARNING, Logger
 from streamlog.storage import filesystem
 from streamlog.storage.directory import DirectoryLock
 from streamlog.storage.env import DATA_FILE, EngineError, Environment, remove_files
@@ -268,7 +269,8 @@ def _locked(name: str, location: str) -> DirectoryLock:
 def _opened(location: str, allow_network_fs: bool) -> Environment:
     try:
         return Environment.open(location, sync="off", allow_network_fs=allow_network_fs)
-    except CorruptStoreError:
+    except CorruptStoreError as error:
+        Logger().log(WARNING, "a state store starts empty: %s", error)
         remove_files(location, DATA_FILE, ENGINE_LOCK)
         return Environment.open(location, sync="off", allow_network_fs=allow_network_fs)
 
@@ -285,12 +287,13 @@ def _reset_after_power_loss(location: str) -> None:
             with open(marker, encoding="utf-8", errors="replace") as file:
                 if not boot or file.read() != boot:
                     remove_files(location, DATA_FILE, ENGINE_LOCK)
-        with open(
-            os.open(marker, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="ascii"
+        with open(  # under another name, because an empty marker would look like that of another boot
+            os.open(f"{marker}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="ascii"
         ) as file:
             file.write(boot)
             file.flush()
             sync_file(file.fileno())
+        os.rename(f"{marker}.new", marker)
         sync_new_directory(location)
     except OSError as error:
         raise failed(f"write {marker}", location, error) from error

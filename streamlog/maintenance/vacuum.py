@@ -82,7 +82,6 @@ def vacuum(
         brokers = backend_of(cluster)
         assert isinstance(brokers, BrokerCluster)
         expired = purge(brokers)
-        topics = set(cluster.topics)
     with exclusively(location, "vacuum"):
         if inspect(location).needs_recovery:
             raise StorageError(
@@ -91,7 +90,7 @@ def vacuum(
         with replacement.staged(location) as folder:
             for name in store_names(location):
                 _copy_store(os.path.join(location, name), os.path.join(folder, name))
-            _copy_state_stores(os.path.join(location, STREAMS), os.path.join(folder, STREAMS), topics)
+            _copy_state_stores(os.path.join(location, STREAMS), os.path.join(folder, STREAMS))
         return VacuumReport(bytes_before, _size(location), expired)
 
 
@@ -113,13 +112,13 @@ def _copy_store(source: str, target: str) -> None:
         store.backup(target)
 
 
-def _copy_state_stores(source: str, target: str, topics: set[str]) -> None:
+def _copy_state_stores(source: str, target: str) -> None:
     """Copy the state stores that programs have created with `Cluster.state_store`."""
     for folder in sorted(os.listdir(source)) if os.path.isdir(source) else ():
-        if is_disk_store(unquote(folder), topics) or not has_data(os.path.join(source, folder)):
+        if not has_data(os.path.join(source, folder)):
             continue
         with _state_store(source, folder) as store:
-            if has_checkpoints(store):
+            if has_checkpoints(store) or is_disk_store(unquote(folder), store):
                 continue
             with _state_store(target, folder) as copy:
                 entries = store.items()

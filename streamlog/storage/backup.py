@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from streamlog.errors import StorageError, StreamlogTimeoutError
+from streamlog.errors import CorruptStoreError, StorageError, StreamlogTimeoutError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, sync_directory
@@ -99,7 +99,12 @@ def _put_all(snapshot: Snapshot, copy: Environment) -> None:
     transaction, written_bytes, corrupt = copy.write(), 0, 0
     for key, value in snapshot.cursor():
         corrupt += is_corrupt_batch(key, value)
-        transaction.transaction.put(key, value, append=True)  # appending in key order fills the pages
+        if not transaction.transaction.put(key, value, append=True):  # appending in key order fills the pages
+            location = snapshot.environment.location
+            raise CorruptStoreError(
+                f"{location} is corrupt: its keys are out of order, so it cannot be copied; run `streamlog verify`",
+                path=location,
+            )
         written_bytes += len(value)
         if written_bytes >= COMMIT_EVERY_BYTES:
             transaction.commit()

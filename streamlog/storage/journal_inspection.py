@@ -42,7 +42,7 @@ _SEQUENCE_BYTES: Final = slice(FRAME.size + 1, FRAME.size + 10)
 
 
 class Replay(msgspec.Struct):
-    """What recovery does to one store: restore its steady snapshot, and apply the changes."""
+    """The recovery of one store: restore its steady snapshot, and apply the changes."""
 
     steady: SteadyStore
     changes: dict[bytes, bytes | None] = {}
@@ -191,7 +191,7 @@ def commits_since(file: str, steady: SteadyStore) -> int | None:
         return None
     commits = max([0, *map(layout.transaction_id_of, metas)]) - layout.transaction_id_of(steady.meta)
     if len(metas) < 2 and steady.root_crc:
-        return max(commits, 0)  # the root page identifies it, and recovery writes the meta pages anew
+        return max(commits, 0)  # the root page identifies it, and recovery rewrites the meta pages
     return commits if commits >= 0 and metas else None
 
 

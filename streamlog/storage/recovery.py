@@ -237,7 +237,7 @@ def apply_replay(path: str, replay: Replay) -> None:
             return
         for page, meta in enumerate(layout.meta_pages_of(steady)):
             layout.write_all(descriptor, layout.meta_header(page) + meta, page * page_bytes)
-    failed_syncs.forget(path)  # the steady snapshot was synced before, and all later pages are written anew
+    failed_syncs.forget(path)  # the steady snapshot was synced before, and all later pages are written again
     environment = Environment.open(path, sync="off", allow_network_fs=True)
     try:
         transaction = environment.write()

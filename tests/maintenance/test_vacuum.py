@@ -1,5 +1,6 @@
 """`streamlog.vacuum`: afterwards no file holds a deleted value."""
 
+import errno
 import json
 
 import pytest
@@ -9,6 +10,7 @@ from streamlog import Streams, count
 from streamlog.cli import main
 from streamlog.cluster.readonly.verification import verify_directory
 from streamlog.errors import ClusterLockedError, StorageError
+from streamlog.storage import filesystem
 from tests.maintenance.interrupting import interrupted_copies
 from tests.storage.crashed import VALUES, contents, crashed, values_in
 
@@ -162,3 +164,32 @@ def test_commands_wait_for_the_high_watermark_after_a_kill(tmp_path):
     path = crashed(tmp_path, brokers=3)
     assert main(["topics", "delete-records", "t", "--before", "latest", "--dir", str(path)]) == 0
     assert values_in(path) == []
+
+
+def test_disk_store_of_a_deleted_application_is_erased(tmp_path):
+    with streamlog.open(tmp_path) as cluster:
+        cluster.create_topic("users", 2, config={"cleanup.policy": "compact"})
+        send(cluster, "users", (b"ann", SECRET))
+        app = Streams(cluster, "app", store="disk")
+        app.table("users", key="str", value="str").group_by(len).aggregate("lengths", count())
+        app.run(stop_at_end=True)
+        for topic in set(cluster.topics) - {"users"}:
+            cluster.delete_topic(topic)
+        send(cluster, "users", (b"ann", None))
+    streamlog.vacuum(tmp_path)
+    assert files_with_secret(tmp_path) == []
+
+
+def test_state_store_survives_a_failure_to_open_it(tmp_path, monkeypatch):
+    def full(*_):
+        raise OSError(errno.ENOSPC, "No space left on device")
+
+    with streamlog.open(tmp_path) as cluster:
+        with cluster.state_store("own") as store:
+            store.write([(b"key", b"value")])
+        with monkeypatch.context() as patch, pytest.raises(StorageError):
+            patch.setattr(filesystem, "boot_id", lambda: "")  # nothing reaches the marker
+            patch.setattr("streamlog.client.state_store.sync_file", full)
+            cluster.state_store("own")
+        with cluster.state_store("own") as store:
+            assert store.get(b"key") == b"value"

@@ -52,13 +52,13 @@ class Story:
         self.workers.append(worker)
 
     def end(self, how):
-        running = [worker for worker in self.workers if worker.fate is None]
+        running = [worker for worker in self.workers if worker.outcome is None]
         if running:
-            self.random.choice(running).fate = how
+            self.random.choice(running).outcome = how
 
     def stop_all(self):
         for worker in self.workers:
-            worker.fate = worker.fate or "leave"
+            worker.outcome = worker.outcome or "leave"
         self.simulation.sleep(1)
         self.group.stop()
         for worker in self.workers:
@@ -94,14 +94,14 @@ class Story:
 
 class Worker:
     def __init__(self, story):
-        self.story, self.fate, self.done = story, None, []
+        self.story, self.outcome, self.done = story, None, []
 
     def run(self):
         story = self.story
         if story.way == "sink":
             with connectors.Worker(story.cluster) as worker:
                 worker.sink("mail", lambda records: [self.handle(record) for record in records], "orders")
-                while self.fate is None:
+                while self.outcome is None:
                     story.simulation.sleep(1)
             return
         options = {
@@ -118,7 +118,7 @@ class Worker:
 
     def handle(self, record):
         story, place = self.story, (record.partition, record.offset)
-        if self.fate == "crash":  # it hangs without committing until the group has removed it
+        if self.outcome == "crash":  # it hangs without committing until the group has removed it
             committed = story.group.offsets()
             story.may_repeat |= {
                 (number, offset)
@@ -126,7 +126,7 @@ class Worker:
                 if offset >= committed.get(("orders", number), 0)
             }
             story.simulation.sleep(400)
-        if self.fate is not None and story.way != "sink":
+        if self.outcome is not None and story.way != "sink":
             raise Stop
         seconds, failures = record.value.split()
         story.simulation.sleep(float(seconds))

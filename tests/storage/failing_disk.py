@@ -48,7 +48,7 @@ def in_child(function, *arguments):
 def write(sync, names, *failure):
     """Return the acknowledged keys, whether an error was reported, and the number of calls to the disk."""
     LIBRARY.fail_call(*failure)
-    acknowledged, is_told = [], False
+    acknowledged, has_failed = [], False
     try:
         with streamlog.open(os.path.abspath("data"), sync=sync) as cluster:
             cluster.create_topic("t", partitions=2, exist_ok=True)
@@ -59,10 +59,10 @@ def write(sync, names, *failure):
                     producer.send("t", value, key=name, partition=number % 2).result()
                     acknowledged.append(name)
                 except StreamlogError:
-                    is_told = True
+                    has_failed = True
     except StreamlogError:
-        is_told = True
-    return acknowledged, is_told, LIBRARY.count_calls()
+        has_failed = True
+    return acknowledged, has_failed, LIBRARY.count_calls()
 
 
 def read():
@@ -99,13 +99,13 @@ def run(sync, failure, takes_over):
             in_child(write, sync, [], NEVER, False, 0)
             fcntl.flock(stack.enter_context(open("data/FORMAT")), fcntl.LOCK_SH)
         names = [b"%d" % number for number in range(10)] + [b"large", b"next", b"last"]
-        acknowledged, is_told, calls = in_child(write, sync, names, *failure)
+        acknowledged, has_failed, calls = in_child(write, sync, names, *failure)
         successors = in_child(write, sync, [b"new", b"new large"], NEVER, False, 0)[0] if takes_over else []
     restart_machine()
     keys, problem = in_child(read)
-    if sync == "off" and is_told and not successors:
+    if sync == "off" and has_failed and not successors:
         return "", calls  # after an error, only writing the file again makes it whole
-    if sync == "normal" and is_told and not successors:
+    if sync == "normal" and has_failed and not successors:
         acknowledged = []  # the error has said that the commits since the last sync may be lost
     missing = [key for key in acknowledged + successors if key not in keys]
     repeated = len(keys) - len(set(keys))

@@ -10,6 +10,7 @@ import pytest
 
 from streamlog.errors import (
     ClosedError,
+    CorruptStoreError,
     DiskFullError,
     StorageError,
     StoreFullError,
@@ -135,3 +136,19 @@ def test_consistent_snapshot_times_out_under_continuous_writes(
     with pytest.raises(StreamlogTimeoutError, match="being written to continuously"):
         consistent_snapshots(environments)
     assert [environment.close() for environment in environments] == [True] * 2
+
+
+def test_keys_out_of_order_are_not_dropped_silently(tmp_path: Path) -> None:
+    store = Environment.open(tmp_path / "store")
+    transaction = store.write()
+    for key in (b"key-1", b"key-2", b"key-3"):
+        transaction.put(key, b"value")
+    transaction.commit()
+    store.close()
+    file = tmp_path / "store" / "data.mdb"
+    file.write_bytes(file.read_bytes().replace(b"key-1", b"key-9"))
+    store = Environment.open(tmp_path / "store", read_only=True)
+    with pytest.raises(CorruptStoreError, match="out of order"):
+        store.backup(tmp_path / "copy")
+    store.close()
+    assert not (tmp_path / "copy").exists()

@@ -53,7 +53,7 @@ def test_reader_continues_after_an_owner_has_recovered_the_directory(tmp_path):
     assert values == VALUES[::2] + [b"later"] * 20
 
 
-def test_reader_is_told_that_the_files_were_replaced(tmp_path):
+def test_reader_raises_if_the_files_were_replaced(tmp_path):
     path = crashed(tmp_path)
     with streamlog.open(path, mode="r") as reader:
         (path / "broker-0/data.mdb").unlink()
@@ -95,8 +95,10 @@ def test_cursor_agrees_with_lmdb(tmp_path, stored):
                     [("set_range", key()), ("set_key", key()), ("first",), ("last",), ("prev",)]
                 )
                 for name, *arguments in [start, *[(generator.choice(["next", "prev"]),)] * 20]:
-                    ours, theirs = ((getattr(cursor, name)(*arguments), cursor.item()) for cursor in cursors)
-                    assert ours == theirs
-                    if not ours[0]:
+                    actual, expected = (
+                        (getattr(cursor, name)(*arguments), cursor.item()) for cursor in cursors
+                    )
+                    assert actual == expected
+                    if not actual[0]:
                         break
         replayed.release()

@@ -29,7 +29,7 @@ def swap_changelogs(cluster: Cluster, application: str, swap: Swap) -> None:
 
 
 def finish_swap(cluster: Cluster, application: str, swap: Swap) -> None:
-    """Carry out a swap that has been recorded."""
+    """Execute a swap that has been recorded."""
     write_recorded(cluster, application, dict.fromkeys(swap.sources, UNFINISHED))
     for store, source in swap.sources.items():
         _copy(cluster, source, changelog_topic(application, store))

@@ -31,7 +31,7 @@ class TopicFacts(NamedTuple):
 
 
 class Facts(NamedTuple):
-    """What the cluster holds for one application.
+    """The state that the cluster holds for one application.
 
     Attributes:
         members: The number of members in its group.

@@ -49,7 +49,7 @@ _EFFECTS: Final = {
     Kind.RECREATED: "keep the state and add the new records",
     Kind.POSITION: "continue from the offsets that the group has now",
 }
-"""What `accept` does for each kind of finding."""
+"""The effect of `accept` for each kind of finding."""
 
 
 class Finding(msgspec.Struct, frozen=True):
@@ -94,7 +94,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What would happen if an application started now. Print it for the findings and their remedies.
+    """The outcome if an application started now. Print it for the findings and their remedies.
 
     Attributes:
         application: The name of the application.

@@ -1,4 +1,4 @@
-"""What an application records about its last deployment, in its stores topic.
+"""The records of an application's last deployment, in its stores topic.
 
     manifest:    the inputs, stores and repartition topics (`Manifest`)
     position:    the committed offsets at the first commit or the last clean stop (`Position`)

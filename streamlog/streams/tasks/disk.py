@@ -15,12 +15,11 @@ was replaced while it was reading.
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ClusterLockedError
-from streamlog.streams.rows.topology import stores_topic
 from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
@@ -184,7 +183,12 @@ class Disks:
             disk.close()
 
 
-def is_disk_store(name: str, topics: Container[str]) -> bool:
-    """Return whether a state store has one of the names that an existing application uses for its disk stores."""
-    application, _, number = name.rpartition("~")
-    return number.isdecimal() and stores_topic(application) in topics
+def is_disk_store(name: str, store: StateStore) -> bool:
+    """Return whether a state store has both the name and the keys of an application's disk store."""
+    key, _ = next(store.items(), (b"", b""))
+    return (
+        name.rpartition("~")[2].isdecimal()
+        and "~" in name
+        and key[:2] == bytes(2)
+        and key[8:9] in (b"h", b"k", b"v")
+    )
