@@ -13,7 +13,7 @@ from streamlog.maintenance.exclusive import exclusively
 from streamlog.storage import replacement
 from streamlog.storage.directory import ClusterDirectory, absolute, overwrite_format, read_format
 from streamlog.storage.env import has_data
-from streamlog.storage.filesystem import FILE_MODE, FORMAT_FILE, METADATA, store_names, translated
+from streamlog.storage.filesystem import FILE_MODE, FORMAT_FILE, store_names, translated
 from streamlog.version import VERSION
 
 
@@ -55,10 +55,14 @@ def restore(copy: str, path: str, *, force: bool = False) -> DirectoryReport:
     return report
 
 
-def _check_no_data(location: str) -> None:
-    if os.path.isdir(location) and any(
+def _has_stores(location: str) -> bool:
+    return os.path.isdir(location) and any(
         has_data(os.path.join(location, name)) for name in store_names(location)
-    ):
+    )
+
+
+def _check_no_data(location: str) -> None:
+    if _has_stores(location):
         raise StorageError(
             f"{location} has data, which a restore deletes; add --force to replace it, or choose another --dir",
             path=location,
@@ -67,9 +71,7 @@ def _check_no_data(location: str) -> None:
 
 def _make_cluster_directory(location: str) -> None:
     """Create the directory, unless it has stores. In that case it only needs a FORMAT file, even a damaged one."""
-    if not has_data(os.path.join(location, METADATA)) and not os.path.exists(
-        os.path.join(location, FORMAT_FILE)
-    ):
+    if not _has_stores(location) and not os.path.exists(os.path.join(location, FORMAT_FILE)):
         ClusterDirectory.open(location, written_by=f"streamlog {VERSION}").close()
         return
     with suppress(CorruptStoreError):

@@ -78,6 +78,7 @@ def vacuum(
     with exclusively(location, "vacuum"):
         _check_no_copies(location)
         bytes_before = _size(location)
+    options |= {"shared": False, "disk_bytes_max": None}  # a full store needs space to be compacted
     with open_cluster(location, config=config, **options) as cluster:
         brokers = backend_of(cluster)
         assert isinstance(brokers, BrokerCluster)

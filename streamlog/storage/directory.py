@@ -66,7 +66,7 @@ from streamlog.storage.filesystem import (
     sync_new_directory,
     translated,
 )
-from streamlog.storage.journal_format import JOURNAL_FILE
+from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE, read_steady_state
 from streamlog.storage.lmdb_errors import is_inherited
 from streamlog.storage.ownership import (
     GUESTS,
@@ -269,6 +269,16 @@ class ClusterDirectory:
             int(name.removeprefix(BROKER_PREFIX)) for name in store_names(self.location) if name != METADATA
         )
 
+    def has_had_stores(self) -> bool:
+        """Return whether there is a broker's store, or a journal that shows that there was one."""
+        if self.brokers():
+            return True
+        try:
+            with open(os.path.join(self.location, JOURNAL_FILE), "rb", buffering=0) as journal:
+                return read_steady_state(journal.fileno()) is not None
+        except OSError:
+            return False
+
     def owner(self) -> Owner:
         """Return the owner recorded in LOCK."""
         return read_owner(self.location)
@@ -338,11 +348,11 @@ class ClusterDirectory:
 
         FORMAT and LOCK are deleted last, so other processes see either a locked cluster or no cluster.
         """
+        remove_files(self.location, UNCLOSED_FILE, JOURNAL_FILE)
         for name in (GUESTS, LOCKS):
             _remove_tree(os.path.join(self.location, name))
         for location in (self.metadata_path, *map(self.broker_path, self.brokers())):
             _remove_tree(location)
-        remove_files(self.location, JOURNAL_FILE)
         for name in (FORMAT_FILE, LOCK_FILE):
             os.unlink(os.path.join(self.location, name))
 

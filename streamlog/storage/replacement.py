@@ -26,6 +26,7 @@ from streamlog.storage.filesystem import (
     STREAMS,
     store_names,
     sync_directory,
+    translated,
 )
 from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE
 
@@ -58,7 +59,10 @@ def staged(location: str) -> Iterator[str]:
         os.rename(partial, os.path.join(location, _COMPLETE))
     finally:
         _remove_tree(partial)
-    finish(location)
+    with translated(
+        f"finish replacing the stores of {location} (its next opening for writing will)", location
+    ):
+        finish(location)
 
 
 def check_finished(location: str) -> None:

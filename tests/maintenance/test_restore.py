@@ -79,3 +79,14 @@ def test_interrupted_restore_leaves_the_old_or_the_new_data(tmp_path, backup):
     results = [values_in(path) for path in copies]
     assert results == [VALUES] * results.count(VALUES) + [SAVED] * results.count(SAVED)
     assert VALUES in results and SAVED in results
+
+
+@pytest.mark.parametrize("lost", [("metadata", "broker-0"), ("metadata", "FORMAT")])
+def test_directory_that_has_lost_most_files_is_not_taken_for_a_new_one(tmp_path, backup, lost):
+    path = crashed(tmp_path)
+    for name in lost:
+        (path / name).rename(tmp_path / f"lost-{name}")
+    with pytest.raises((CorruptStoreError, NotAStreamlogDirectoryError)):
+        streamlog.open(path)
+    restore(backup, str(path), force=True)
+    assert values_in(path) == SAVED

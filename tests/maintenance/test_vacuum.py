@@ -193,3 +193,13 @@ def test_state_store_survives_a_failure_to_open_it(tmp_path, monkeypatch):
             cluster.state_store("own")
         with cluster.state_store("own") as store:
             assert store.get(b"key") == b"value"
+
+
+def test_options_of_a_shared_and_full_cluster_are_accepted(tmp_path):
+    options = {"shared": True, "disk_bytes_max": 2**21}
+    with streamlog.open(tmp_path, **options) as cluster, cluster.producer() as producer:
+        cluster.create_topic("t", 2, config={"cleanup.policy": "compact"})
+        with pytest.raises(StorageError, match="is full"):
+            for number in range(10_000):
+                producer.send("t", bytes(20_000), key=b"%d" % (number % 10)).result()
+    assert streamlog.vacuum(tmp_path, **options).bytes_after < 2**20

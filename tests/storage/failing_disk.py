@@ -50,7 +50,7 @@ def write(sync, names, *failure):
     LIBRARY.fail_call(*failure)
     acknowledged, has_failed = [], False
     try:
-        with streamlog.open(os.path.abspath("data"), sync=sync) as cluster:
+        with streamlog.open(os.path.abspath("data"), sync=sync, flush_ms=10**8) as cluster:
             cluster.create_topic("t", partitions=2, exist_ok=True)
             producer = cluster.producer(retries=0, enable_idempotence=False)
             for number, name in enumerate(names):
@@ -115,6 +115,8 @@ def run(sync, failure, takes_over):
 def main(sync, duration, error, ending, step, sabotage=""):
     if sabotage:
         failed_syncs.record = len
+    # Without background syncs, every run makes the same calls in the same order.
+    journal.Journal._wake_service = journal.Journal._await_checkpoint
     journal.CHECKPOINT_COMMITS = 4
     partial_sync.EXTENTS_PER_COMMIT_MAX = partial_sync.SAVED_US_PER_COMMIT = 10**6
     logging.disable()

@@ -81,14 +81,15 @@ def list_names(names: list[str]) -> str:
 
 
 def check_metadata_exists(directory: ClusterDirectory) -> None:
-    """Raise CorruptStoreError if brokers have stores but the metadata store is missing or empty."""
-    if directory.brokers() and not has_data(directory.metadata_path):
+    """Raise CorruptStoreError if brokers have or had stores but the metadata store is missing or empty."""
+    if not has_data(directory.metadata_path) and directory.has_had_stores():
         raise metadata_lost(directory)
 
 
 def metadata_lost(directory: ClusterDirectory) -> CorruptStoreError:
+    brokers = ", ".join(map(str, directory.brokers()))
     return CorruptStoreError(
-        f"{directory.location} has broker stores ({', '.join(map(str, directory.brokers()))}), but its "
+        f"{directory.location} has {f'broker stores ({brokers})' if brokers else 'a journal'}, but its "
         "metadata log is missing or empty; nothing was modified; restore a backup",
         path=directory.location,
     )
