@@ -98,10 +98,8 @@ class Program:
         self.topology = Topology()
         self.settled_streams: dict[Node, Node] = {}
         """The repartition step after each step whose keys have changed, which all later steps share."""
-        self.outputs: dict[str, int | None] = {}
+        self.outputs: dict[str, int | None] = {} if dead_letters is None else {dead_letters: None}
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
-        if dead_letters is not None:
-            self.outputs[dead_letters] = None
         self.table_inputs: set[str] = set()
         """The inputs that are tables although no store keeps them, so that each key's order still matters."""
         self.table_stores: dict[str, str] = {}

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.cluster.flow_registry import Component, publish
-from streamlog.client.cluster.internals import images_of, is_embedded, runtime_of
+from streamlog.client.cluster.internals import backend_of, is_embedded, runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import Worker, current_worker
@@ -114,8 +114,10 @@ class LetterTopic:
         is_due = self._next_check_ms is None or now_ms >= self._next_check_ms
         if not (is_due or is_embedded(cluster)):  # over a connection, each lookup is a request
             return
-        image = images_of(cluster, [self.topic]).get(self.topic)
-        if image is None or image.topic_id != self._topic_id:
+        if (
+            self.topic not in backend_of(cluster).topics
+            or cluster.topic(self.topic).topic_id != self._topic_id
+        ):
             make_topic(cluster, self.topic)
             self._topic_id = cluster.topic(self.topic).topic_id
         elif not is_due:
