@@ -33,7 +33,7 @@ DISCARDED_PREFIX: Final = "discarded-"
 
 class RepairReport(msgspec.Struct, frozen=True):
     damage: str = ""
-    """What was wrong. It is empty if nothing was changed."""
+    """A description of the damage. It is empty if nothing was changed."""
     kept: list[str] = []
     """The stores that were intact."""
     replayed: list[str] = []

@@ -182,7 +182,7 @@ def _end_offsets(cluster: Cluster, topics: set[str]) -> dict[TopicPartition, int
 
 
 def _rebuilt_together(parts: Parts, store: str) -> list[str]:
-    """Return a store, the stores after it, and the tables that they follow, with theirs in turn."""
+    """Return a store, the stores after it, and the tables that they follow, transitively."""
     names, left = {store}, [store]
     while left:
         name = left.pop()

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
 
 STALL_MS: Final = 60_000
-"""How long a writer can hold a watermark back without advancing before that is logged."""
+"""A writer that holds a watermark back for this long without advancing is logged."""
 Committed = Mapping[TopicPartition, tuple[int, Progress]]
 
 
