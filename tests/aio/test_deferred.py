@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import threading
 from typing import Any
 
 import pytest
@@ -10,6 +11,7 @@ import pytest
 import streamlog
 import streamlog.aio
 from streamlog.aio.deferred import PORTION_BYTES_MAX, PORTION_RECORDS_MAX, portion_of
+from streamlog.backends.local.accumulator import RecordAccumulator
 from streamlog.errors import DeliveryError, IllegalStateError, InvalidTopicError
 from tests.aio.loops import in_loop
 
@@ -24,16 +26,21 @@ def test_a_portion_is_bounded_by_count_and_bytes() -> None:
 
 
 @in_loop
-async def test_deferred_records_are_sent_even_if_all_tasks_are_cancelled() -> None:
+async def test_deferred_records_are_sent_even_if_all_tasks_are_cancelled(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    is_cancelled, look_up = threading.Event(), RecordAccumulator.look_up
+    monkeypatch.setattr(RecordAccumulator, "look_up", lambda *given: is_cancelled.wait() and look_up(*given))
     async with streamlog.aio.open(":memory:", auto_create_topics=True) as cluster:
         async with cluster.producer() as producer:
             before = asyncio.all_tasks()
             late = [producer.send("new", b"%d" % number) for number in range(3)]
             await asyncio.sleep(0)
             others = asyncio.all_tasks() - before
-            assert others
             for task in others:
                 task.cancel()
+            is_cancelled.set()
+            assert others
         assert [record.value for record in await cluster.topic("new")[0].read()] == [b"0", b"1", b"2"]
         assert [(await future).offset for future in late] == [0, 1, 2]
 
