@@ -21,7 +21,7 @@ FUNCTION_LINES_MAX = 70
 # For each module, the files or folders (ending in "/") that may import it, and the reason for the limit.
 IMPORT_ONLY_IN = {
     "time": (["runtime/clock.py", "testing/"], "take now_ms or a Clock"),
-    "threading": (["runtime/__init__.py", "testing/"], "locks and waiters come from the runtime"),
+    "threading": (["runtime/", "testing/"], "locks and waiters come from the runtime"),
     "_thread": (["runtime/__init__.py", "testing/"], "locks and waiters come from the runtime"),
     "logging": (
         [

@@ -146,7 +146,7 @@ static PyObject *send(PyObject *self, PyObject *const *args, size_t flags, PyObj
     (void)self;
     Py_ssize_t nargs = PyVectorcall_NARGS(flags), named = names == NULL ? 0 : PyTuple_GET_SIZE(names);
     PyObject *value = nargs > 2 ? args[2] : Py_None, *key = nargs > 3 ? args[3] : Py_None;
-    int is_supported = nargs >= 2 && nargs <= 4;
+    int is_supported = nargs >= 2 && nargs <= 4 && !is_unnoticed_child;
     for (Py_ssize_t index = 0; is_supported && index < named; index++) { /* keyword names are interned */
         if (PyTuple_GET_ITEM(names, index) == name_key && nargs < 4)
             key = args[nargs + index];

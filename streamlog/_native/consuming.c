@@ -92,7 +92,7 @@ static int is_same_log(PyObject *before, PyObject *after) {
 /* Open a snapshot that contains everything in the replica's view. Returns 1 on success, 0 to fall back to
    Python, which retries or raises, and -1 on error. */
 static int begin_snapshot(Snapshot *snapshot, PyObject *replica, PyObject *known) {
-    if (known == Py_None || is(replica, &serves, Py_True) != 1) return PyErr_Occurred() ? -1 : 0;
+    if (is_unnoticed_child || known == Py_None || is(replica, &serves, Py_True) != 1) return PyErr_Occurred() ? -1 : 0;
     snapshot->readers = get_attribute(snapshot->environment, &_readers);
     PyObject *appended = snapshot->readers == NULL ? NULL : PyObject_CallMethodOneArg(snapshot->readers, name_append, Py_None);
     if (appended == NULL) {

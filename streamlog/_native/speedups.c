@@ -31,6 +31,8 @@
    `bind` finds the fields of a Record and rejects a layout that it does not know. */
 #include "speedups.h"
 
+#include <pthread.h>
+
 #include <structmember.h>
 
 /* ---------------------------------------------------------------- msgpack: batch_columnar.py */
@@ -449,7 +451,20 @@ static void make_crc(Crc table, uint32_t polynomial) {
             table[zeros][byte] = table[zeros - 1][byte] >> 8 ^ table[0][table[zeros - 1][byte] & 255];
 }
 
+int is_unnoticed_child;
+
+static void note_fork(void) { is_unnoticed_child = 1; }
+
+PyDoc_STRVAR(fork_noticed_doc, "fork_noticed()\n\nEnable the fast paths again in a forked child.");
+
+static PyObject *fork_noticed(PyObject *module, PyObject *ignored) {
+    (void)module, (void)ignored;
+    is_unnoticed_child = 0;
+    Py_RETURN_NONE;
+}
+
 static PyMethodDef methods[] = {
+    {"fork_noticed", fork_noticed, METH_NOARGS, fork_noticed_doc},
     {"decode_v2", (PyCFunction)(void (*)(void))decode_v2, METH_FASTCALL, decode_v2_doc},
     {"encode_columnar", (PyCFunction)(void (*)(void))encode_columnar, METH_FASTCALL, encode_columnar_doc},
     {"encode_v2", (PyCFunction)(void (*)(void))encode_v2, METH_FASTCALL, encode_v2_doc},
@@ -461,6 +476,7 @@ static struct PyModuleDef definition = {
 };
 
 PyMODINIT_FUNC PyInit__speedups(void) {
+    if (pthread_atfork(NULL, NULL, note_fork) != 0) return PyErr_NoMemory();
     make_crc(key_crc, 0xedb88320);
     make_crc(batch_crc, 0x82f63b78);
     no_headers = PyTuple_New(0);

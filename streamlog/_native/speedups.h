@@ -513,4 +513,10 @@ int64_t timestamp_of_ms(PyObject *integer);
 /* Create a naive datetime from the result of either. */
 PyObject *new_timestamp(int64_t microseconds);
 
+/* ---------------------------------------------------------------- forks: speedups.c */
+
+/* Whether this is a forked child in which `runtime/forks.py` has not run its hooks. The fast paths that could touch
+   the parent's batches or stores then fall back to Python, which runs them. */
+extern int is_unnoticed_child;
+
 #pragma GCC visibility pop

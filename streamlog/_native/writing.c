@@ -432,7 +432,7 @@ static int write_in(Turn *turn, const Columns *columns, Written *written) {
 
 int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Columns *columns, int64_t wall_ms, Written *written) {
     *written = (Written){0};
-    if (!writes_alone(writer)) return 0;
+    if (is_unnoticed_child || !writes_alone(writer)) return 0;
     Turn turn = {.writer = (Writer *)Py_NewRef(writer), .wall_ms = wall_ms}; /* the cluster drops its reference when a broker is added */
     int is_written = begin_turn(&turn, topic, partition) && write_in(&turn, columns, written);
     written->has_more = end_turn(&turn);

@@ -142,8 +142,8 @@ def _locked(error: errors.ClusterLockedError) -> str:
     current = live_owner(str(error.path))
     if current is not None and current.shared:
         return (
-            f"{error.path} is open in {owner}, and this command must be its owner. Stop that process, start "
-            "this command, and then start the process again"
+            f"{error.path} is open in {owner}, which serves it, and this command must be its owner. Stop "
+            "that process first"
         )
     text = (
         f"{error.path} is open in {owner}, which does not share it, and a directory can have only one owner at "

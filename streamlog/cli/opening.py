@@ -181,7 +181,9 @@ def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:
         if owner != "no":
             sync = sync or "full"
             try:
-                return open_as_owner(arguments.dir, brokers=brokers, sync=sync, config=config)
+                return open_as_owner(
+                    arguments.dir, brokers=brokers, sync=sync, config=config, takes_over=owner == "required"
+                )
             except (ClusterLockedError, ConfigError):
                 if owner == "required":
                     raise

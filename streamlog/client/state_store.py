@@ -31,7 +31,6 @@ from streamlog.runtime import WARNING, Logger
 from streamlog.storage import filesystem
 from streamlog.storage.directory import DirectoryLock
 from streamlog.storage.env import DATA_FILE, EngineError, Environment, remove_files
-from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import (
     ENGINE_LOCK,
     FILE_MODE,
@@ -40,6 +39,7 @@ from streamlog.storage.filesystem import (
     sync_file,
     sync_new_directory,
 )
+from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import sync_journal
 
 if TYPE_CHECKING:

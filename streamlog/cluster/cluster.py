@@ -67,11 +67,12 @@ from streamlog.errors.wording import plural
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime, call_all
 from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas, raise_mmap_threshold
+from streamlog.runtime.greenlets import ThreadKind
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import DATA_FILE, Environment, has_data, remove_files
-from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import device
 from streamlog.storage.journal_format import JOURNAL_FILE
+from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import open_journal
 from streamlog.version import VERSION
 
@@ -119,7 +120,7 @@ class BrokerCluster:
         self.sync = sync
         self.metrics = MetricsRegistry(self.runtime.clock) if metrics is None else metrics
         self.incarnation = f"{self.runtime.random.getrandbits(64):016x}"
-        self.closed = self._released = False
+        self.closed, self._released, self._thread_kind = False, False, ThreadKind()
         self.environments: list[Environment] = []
         # Held to close a store, or to write to one outside a turn.
         self.stores_lock = self.runtime.turn_lock()
@@ -343,6 +344,8 @@ class BrokerCluster:
         self.metadata.environment.check_process()
         if self.closed:
             self.raise_closed()
+        if not self.directory.is_shared:  # otherwise the calls of other processes would fail too
+            self._thread_kind.check()
 
     @property
     def is_foreign(self) -> bool:

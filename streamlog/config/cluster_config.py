@@ -410,6 +410,11 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
     allow_network_fs: Annotated[
         bool, Flag(), "Allow opening a directory on a network file system, at your own risk."
     ] = False
+    unix_group: Annotated[
+        str | None,
+        Maybe(Name()),
+        "The name or ID of a Unix group whose members may use the directory. By default, only its owner can.",
+    ] = None
 
     def _checked(self, given: frozenset[str]) -> Self:
         if self.group_min_session_timeout_ms > self.group_max_session_timeout_ms:

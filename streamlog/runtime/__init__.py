@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, cast
 
 from streamlog.errors import StreamlogError
+from streamlog.runtime import forks, greenlets
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.runtime.clock import Clock, SystemClock, give_way
 
@@ -113,8 +114,7 @@ class Runtime(Protocol):
 
 
 _frames_lock = threading.RLock()  # reentrant, because a signal handler may call `current_frames` too
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_frames_lock._at_fork_reinit)  # type: ignore[attr-defined]
+forks.in_child(_frames_lock._at_fork_reinit)  # type: ignore[attr-defined]
 
 
 def current_frames() -> dict[int, FrameType]:
@@ -218,6 +218,17 @@ class ThreadWaiter:
         return self._lock.acquire(timeout=min(timeout_ms, _WAIT_MS_MAX) / 1000)
 
 
+class GreenletWaiter(ThreadWaiter):
+    """The latch of a process whose threads are greenlets."""
+
+    __slots__ = ()
+
+    def wait(self, timeout_ms: int | None) -> bool:
+        is_set = super().wait(timeout_ms)
+        greenlets.stop_if_inherited()
+        return is_set
+
+
 class ThreadTask:
     """A started daemon thread."""
 
@@ -239,6 +250,7 @@ class ThreadTask:
     def _main(self) -> None:
         try:
             _starting.discard(self)
+            greenlets.note_background_task()
             self._run()
         finally:
             del self._run
@@ -292,7 +304,7 @@ class ThreadedRuntime:
         return lock
 
     def waiter(self) -> Waiter:
-        return ThreadWaiter()
+        return GreenletWaiter() if "gevent" in sys.modules else ThreadWaiter()
 
     def spawn(self, name: str, run: Callable[[], None]) -> Task:
         return ThreadTask(name, run)
@@ -398,6 +410,11 @@ def new_reentrant_lock() -> TurnLock:
     return cast(TurnLock, threading.RLock())
 
 
+def new_process_lock() -> TurnLock:
+    """Create a reentrant lock that is free in a forked child, and that may be created before gevent's patches."""
+    return cast(TurnLock, greenlets.ProcessLock())
+
+
 def thread_pool(name: str, threads_max: int) -> Executor:
     """Create a bounded thread pool, for callers that must not block, such as event loops."""
     from concurrent.futures import ThreadPoolExecutor
@@ -424,6 +441,7 @@ class Service:
         self._task: Task | None = None
         self._stopping = False
         self._process = os.getpid()
+        self._thread_kind = greenlets.ThreadKind()
         self.was_woken = True
         """Whether the current step follows a `wake`, and not only its deadline."""
 
@@ -437,6 +455,7 @@ class Service:
         if self._task is None and not self._stopping and self._start_lock.acquire(False):
             try:
                 if self._task is None and not self._stopping:
+                    self._thread_kind.check()
                     self._task = self._runtime.spawn(self._name, self._run)
             finally:
                 self._start_lock.release()

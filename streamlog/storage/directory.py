@@ -46,9 +46,10 @@ from streamlog.errors import (
     StorageError,
     UnsupportedFormatError,
 )
+from streamlog.runtime import forks
 from streamlog.runtime.clock import give_way
 from streamlog.storage.env import remove_files
-from streamlog.storage.file_locks import FileLock, give_away
+from streamlog.storage.file_locks import FileLock
 from streamlog.storage.filesystem import (
     BROKER_PREFIX,
     DATA_FILE,
@@ -77,6 +78,7 @@ from streamlog.storage.ownership import (
     read_text,
     write_owner,
 )
+from streamlog.storage.permissions import give_away, id_of_group, share_with_group
 from streamlog.storage.recovery import enter
 
 if TYPE_CHECKING:
@@ -120,6 +122,7 @@ class ClusterDirectory:
         "__weakref__",
         "_descriptor",
         "_finalizer",
+        "_format_file",
         "_is_new",
         "_is_unused",
         "_owner",
@@ -148,6 +151,7 @@ class ClusterDirectory:
         self._owner = Owner()
         self.replayed: dict[str, ReplayedStore] = {}
         """For a reader of a directory that needs recovery, the stores as it would leave them, by folder."""
+        self._format_file: os.stat_result | None = None
         self._is_new = False
         self._is_unused: Callable[[], bool] | None = None
         self._pid = os.getpid()
@@ -167,11 +171,12 @@ class ClusterDirectory:
         allow_network_fs: bool = False,
         written_by: str = "unknown",
         shared: bool = False,
+        unix_group: str | None = None,
     ) -> ClusterDirectory:
         """Open the cluster in `path`. Unless `read_only`, lock it, and create it if it does not exist.
 
         `written_by` is the version of this program, which is recorded in FORMAT. Unless `shared`, a directory that
-        has guests counts as locked, even while it has no owner.
+        has guests counts as locked, even while it has no owner. The members of `unix_group` are given access.
 
         Raises NotAStreamlogDirectoryError, UnsupportedFormatError, ClusterLockedError, ReadOnlyError,
         NetworkFileSystemError or StorageError.
@@ -188,6 +193,7 @@ class ClusterDirectory:
             if not allow_network_fs:
                 reject_network_file_system(location)
             return cls(location, store_format, -1, False)._entered(path)
+        group_id = None if unix_group is None else id_of_group(unix_group)
         _make_directory(location)
         if not allow_network_fs:
             reject_network_file_system(location)
@@ -196,6 +202,8 @@ class ClusterDirectory:
         try:
             is_new = read_format(location) is None
             store_format = _ensure_format(location, written_by)
+            if group_id is not None:
+                share_with_group(location, group_id, (GUESTS, LOCKS, STREAMS))
             opened = cls(location, store_format, descriptor, False)
         except BaseException as error:
             _unlock(descriptor)
@@ -222,8 +230,16 @@ class ClusterDirectory:
         presence = enter(self.location, read_only=self.read_only)
         self._presence = weakref.finalize(self, presence.end)
         self._presence.atexit = False  # exit hooks may still have to close the stores
-        self.replayed = presence.replayed
+        self.replayed, self._format_file = presence.replayed, os.fstat(presence.descriptor)
         leave()
+
+    def is_in_place(self) -> bool:
+        """Return whether the path still leads to the cluster that was opened."""
+        try:
+            found = os.stat(os.path.join(self.location, FORMAT_FILE))
+        except OSError:
+            return False
+        return self._format_file is not None and os.path.samestat(found, self._format_file)
 
     def refresh(self) -> None:
         """Stop reading `replayed` stores if an owner has recovered them. Raises the errors of `open`."""
@@ -370,6 +386,7 @@ class DirectoryLock:
     @property
     def is_held(self) -> bool:
         """Whether the lock is held. False after `release`, and in a forked child."""
+        forks.notice()
         return self._descriptor >= 0
 
     def release(self) -> None:
@@ -541,6 +558,7 @@ def _lock(path: str, create: bool = True, shared: bool = False) -> int:
     """Acquire the lock, record this process as the owner, and return the locked descriptor."""
     import fcntl
 
+    forks.notice()
     file = os.path.join(path, LOCK_FILE)
     attempts_left = _LOCK_ATTEMPTS_MAX if create and not shared else 1  # a shared opener keeps trying
     while True:
@@ -593,6 +611,7 @@ def _free(lock: ClusterDirectory | DirectoryLock) -> None:
     """Release a lock. Idempotent; if it is interrupted, calling it again finishes the work."""
     import fcntl
 
+    forks.notice()
     descriptor = lock._descriptor
     if descriptor < 0:
         return
@@ -688,5 +707,4 @@ def _drop_locks() -> None:
     _locks.clear()
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_drop_locks)
+forks.in_child(_drop_locks)

@@ -30,6 +30,7 @@ import os
 import weakref
 from collections import deque
 from contextlib import nullcontext
+from functools import partial
 from struct import error as struct_error
 from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar
 
@@ -44,12 +45,13 @@ from streamlog.errors import (
     StorageError,
     StoreFullError,
 )
+from streamlog.runtime import ThreadWaiter, forks
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
 from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage.durable_snapshots import DurableSnapshots
 from streamlog.storage.filesystem import DATA_FILE as DATA_FILE
 from streamlog.storage.lmdb_errors import are_spare_pages, forked, inherited, named
-from streamlog.storage.lock_file import allocate_lock_file
+from streamlog.storage.lock_file import allocate_lock_file, wait_for_initialization
 from streamlog.storage.statistics import (
     EnvironmentStats,
     OldReader,
@@ -77,6 +79,7 @@ LIB_VERSION: Final = 0  # LMDB 0.9's file format, regardless of LMDB_DEFAULT_LIB
 MAP_BYTES: Final = (1 << 40, 1 << 38, 1 << 34, 1 << 30)
 ADDRESS_SPACE_SHARE: Final = 1 / 16
 """The default share of the `ulimit -v` limit by which a store may grow. Threads and heap need the rest."""
+SAME_PID_MS_MAX: Final = 200
 PINS_MAX: Final = 2
 """The reader slots that the journal uses."""
 DISK_BYTES_MIN: Final = 1 << 20
@@ -318,6 +321,7 @@ class Environment:
         Raises NotAStreamlogDirectoryError, NetworkFileSystemError, UnsupportedFormatError, CorruptStoreError,
         IllegalStateError (already open in this process) or StorageError.
         """
+        forks.notice()
         path = os.fspath(path)
         _check_options(sync, disk_bytes_max)
         filesystem.prepare_directory(path, DATA_FILE, read_only)
@@ -340,11 +344,9 @@ class Environment:
         if is_journaled:
             max_readers += PINS_MAX
         engine_sync: Sync = "off" if is_journaled else sync
-        engine = _open_engine(path, candidates, engine_sync, read_only, max_readers)
-        # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
-        if is_being_read(engine):
-            engine.close()
-            engine = _open_engine(path, candidates, engine_sync, read_only, max_readers)
+        engine = _open_with_readers(
+            path, partial(_open_engine, path, candidates, engine_sync, read_only, max_readers), read_only
+        )
         try:
             _check_complete(path, engine)
             # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
@@ -393,6 +395,8 @@ class Environment:
 
         Raises StoreFullError, ReadOnlyError, ClosedError or StoreForkedError.
         """
+        if not forks.is_current[0] or self._forked:
+            self.check_process()
         left_open = self.newest_write
         if left_open is not None:
             left_open.abort()
@@ -410,6 +414,8 @@ class Environment:
 
     def snapshot(self) -> Snapshot:
         """Begin a read transaction. Raises ReadersFullError, ClosedError, StoreForkedError."""
+        if not forks.is_current[0]:
+            forks.notice()
         readers = self._readers
         readers.append(None)
         try:
@@ -496,6 +502,7 @@ class Environment:
         If other threads have open snapshots, return False; the last snapshot then closes the file (invariant
         3). `force` closes it regardless, and is safe only if the caller knows that no thread is reading.
         """
+        forks.notice()
         if self._forked:
             return True
         self._begin = self._begin_write = self._refuse
@@ -520,6 +527,8 @@ class Environment:
 
     def check_process(self) -> None:
         """Raise StoreForkedError in a child process that inherited this environment."""
+        if not forks.is_current[0]:
+            forks.notice()
         if self._forked:
             self._refuse()
 
@@ -564,6 +573,7 @@ class Environment:
         return self._begin_read(*arguments)
 
     def _call(self, function: Callable[[lmdb.Environment], ResultT]) -> ResultT:
+        forks.notice()
         while True:
             try:
                 self._calls.append(None)
@@ -735,8 +745,41 @@ def _map_sizes(path: str, address_space_share: float) -> tuple[int, ...]:
     return tuple((file_bytes + max(growth_bytes >> shift, DISK_BYTES_MIN)) & ~0xFFFF for shift in (0, 2, 4))
 
 
+def _open_with_readers(path: str, open_engine: Callable[[bool], lmdb.Environment], read_only: bool) -> Any:
+    """Open LMDB with the way of registering snapshots that suits this process."""
+    if read_only and not filesystem.can_register_reader(path):
+        return open_engine(False)
+    if read_only and not _is_open_here(path):
+        from streamlog.storage import reader_table, registered_store
+
+        if reader_table.is_supported():
+            return registered_store.open_registered(path, partial(_open_when_free, path, open_engine))
+    engine = _open_when_free(path, open_engine, True)
+    # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
+    if is_being_read(engine):
+        engine.close()
+        engine = _open_when_free(path, open_engine, True)
+    return engine
+
+
+def _open_when_free(
+    path: str, open_engine: Callable[[bool], lmdb.Environment], locks: bool
+) -> lmdb.Environment:
+    """Open LMDB, after another process that is initializing the lock file. That one may have the same pid."""
+    if locks and not _is_open_here(path):
+        wait_for_initialization(path)
+    for _ in range(SAME_PID_MS_MAX):
+        try:
+            return open_engine(locks)
+        except StorageError as error:
+            if error.facts.get("errno") != errno.EAGAIN:
+                raise
+        ThreadWaiter().wait(1)
+    return open_engine(locks)
+
+
 def _open_engine(
-    path: str, candidates: tuple[int, ...], sync: Sync, read_only: bool, max_readers: int
+    path: str, candidates: tuple[int, ...], sync: Sync, read_only: bool, max_readers: int, locks: bool
 ) -> lmdb.Environment:
     for index, map_bytes in enumerate(candidates):
         try:
@@ -750,7 +793,7 @@ def _open_engine(
                 create=False,
                 writemap=False,  # with a writable map, a full disk would kill the process
                 max_readers=max_readers,
-                lock=not read_only or filesystem.can_register_reader(path),
+                lock=locks,
                 max_spare_txns=0,  # a cached reader would keep its slot across a fork
                 lib_version=LIB_VERSION,
             )
@@ -824,5 +867,4 @@ def _mark_forked() -> None:
     )
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_mark_forked)
+forks.in_child(_mark_forked)

@@ -17,8 +17,10 @@ import os
 import weakref
 from contextlib import suppress
 
+from streamlog.runtime import forks
 from streamlog.runtime.clock import give_way
-from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, LOST_AND_FOUND, failed
+from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, failed
+from streamlog.storage.permissions import give_away
 
 _INSPECTIONS_MAX = 2_000
 """The limit on retries while the file is being inspected. The inspecting process may be stopped."""
@@ -36,6 +38,7 @@ class FileLock:
 
     def acquire(self) -> bool:
         """Create the file if necessary and try to lock it, without waiting. Raises StorageError."""
+        forks.notice()
         if self.descriptor >= 0:
             return True
         try:
@@ -53,6 +56,7 @@ class FileLock:
 
     def release(self) -> None:
         """Release the lock. Idempotent; a no-op in a forked child."""
+        forks.notice()
         descriptor = self.descriptor
         if descriptor < 0:
             return
@@ -76,27 +80,6 @@ def is_locked(path: str) -> bool:
         return not _can_share(descriptor)
     finally:
         os.close(descriptor)
-
-
-def give_away(directory: str) -> None:
-    """If this process runs as root, give all that root has in a cluster directory to the directory's owner.
-
-    Otherwise one command run with sudo would lock that user's own processes out. Links are not followed.
-    """
-    if os.geteuid() != 0:
-        return
-    with suppress(OSError):  # the directory may be read-only or gone, and a container may lack the capability
-        wanted = os.stat(directory)
-        for _, folders, files, parent in os.fwalk(directory) if wanted.st_uid else ():
-            for name in (*folders, *files):
-                with suppress(FileNotFoundError):
-                    found = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                    if (
-                        found.st_uid == 0
-                        and name != LOST_AND_FOUND
-                        and (name in folders or found.st_nlink == 1)
-                    ):
-                        os.chown(name, wanted.st_uid, wanted.st_gid, dir_fd=parent, follow_symlinks=False)
 
 
 def _create(path: str) -> int:
@@ -140,4 +123,4 @@ def _close_in_child() -> None:
     _open_locks.clear()
 
 
-os.register_at_fork(after_in_child=_close_in_child)
+forks.in_child(_close_in_child)

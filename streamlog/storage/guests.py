@@ -25,8 +25,8 @@ class GuestFile(msgspec.Struct, omit_defaults=True):
 
     incarnation: str = ""
     pid: int | None = None
-    adopts: bool | None = None
-    """Whether it takes its options from the owner, as a command does."""
+    priority: int | None = None
+    """Its priority in becoming the owner."""
     terms: tuple[str, dict[str, Any]] | None = None
     """The `sync` and the options of a program that an owner has admitted."""
     has_handlers: bool | None = None
@@ -38,20 +38,40 @@ class GuestFile(msgspec.Struct, omit_defaults=True):
 class Presence:
     """This process's file in `guests/`."""
 
-    def __init__(self, location: str, incarnation: str, adopts: bool) -> None:
+    def __init__(self, location: str, incarnation: str, priority: int) -> None:
         """Create and lock the file. Raises StorageError."""
         self.incarnation = incarnation
         self._path = _path(location, incarnation)
         self._lock = FileLock(_path(location, f".{incarnation}"))
         self._groups: set[str] = set()
         self._has_claims = False
-        self._lock.acquire()
-        self._append(GuestFile(pid=os.getpid(), adopts=adopts))
+        self._location, self._priority = location, priority
+        self._create(msgspec.json.encode(GuestFile(pid=os.getpid(), priority=priority)))
+
+    def is_deleted(self) -> bool:
+        return self._lock.descriptor >= 0 and not os.path.exists(self._path)
+
+    def restore(self) -> None:
+        """Create the file again if it was deleted. Raises StorageError."""
+        if self.is_deleted():
+            self._create(os.pread(self._lock.descriptor, os.fstat(self._lock.descriptor).st_size, 0))
+
+    def _create(self, content: bytes) -> None:
+        lock = FileLock(self._lock.path)
+        lock.acquire()
+        with suppress(OSError):  # see `_append`
+            os.write(lock.descriptor, content)
         try:
-            os.rename(self._lock.path, self._path)
+            os.rename(lock.path, self._path)
         except OSError as error:
-            self._lock.release()
-            raise failed(f"create {self._path}", location, error) from error
+            lock.release()
+            raise failed(f"create {self._path}", self._location, error) from error
+        self._lock = lock
+
+    def record_priority(self, priority: int) -> None:
+        if priority != self._priority:
+            self._priority = priority
+            self._append(GuestFile(priority=priority))
 
     def record_terms(self, sync: str, options: dict[str, Any]) -> None:
         self._append(GuestFile(terms=(sync, options)))
@@ -124,7 +144,7 @@ def read_guest(location: str, incarnation: str) -> GuestFile:
             facts = msgspec.json.decode(line, type=GuestFile)
         except (msgspec.DecodeError, UnicodeError):
             continue
-        for name in ("pid", "adopts", "terms", "has_handlers"):
+        for name in ("pid", "priority", "terms", "has_handlers"):
             if getattr(facts, name) is not None:
                 setattr(guest, name, getattr(facts, name))
         guest.groups += facts.groups

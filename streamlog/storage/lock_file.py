@@ -1,4 +1,4 @@
-"""Give disk blocks to LMDB's lock file before LMDB maps it.
+"""Prepare LMDB's lock file before LMDB opens it.
 
 LMDB leaves the file sparse. On a full disk, a write to a mapped page without a block kills the process with SIGBUS.
 """
@@ -6,11 +6,15 @@ LMDB leaves the file sparse. On a full disk, a write to a mapped page without a 
 from __future__ import annotations
 
 import errno
+import fcntl
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 from streamlog.storage import filesystem
+from streamlog.storage.ownership import lock_holder
+from streamlog.storage.stopped_processes import wait_for_process
 
 LOCK_SLOT_BYTES: Final = 64
 LOCK_BYTES_MIN: Final = 4096
@@ -35,6 +39,24 @@ def allocate_lock_file(
             if error.errno not in filesystem.FULL_CODES:
                 raise
             _allocate(file, min(size, LOCK_BYTES_MIN))  # a full store must open
+
+
+def wait_for_initialization(path: str) -> None:
+    """Wait while another process initializes the lock file, for which LMDB would wait without a limit.
+
+    The store must not be open in this process. Raises StreamlogTimeoutError.
+    """
+    file = os.path.join(path, filesystem.ENGINE_LOCK)
+    with suppress(FileNotFoundError, PermissionError), open(file, "rb", buffering=0) as opened:
+
+        def can_share() -> bool:
+            try:
+                fcntl.lockf(opened, fcntl.LOCK_SH | fcntl.LOCK_NB, 1)  # closing the file releases it
+            except OSError as error:
+                return error.errno not in (errno.EAGAIN, errno.EACCES)
+            return True
+
+        wait_for_process(can_share, path, lambda: lock_holder(file))
 
 
 def _allocate(file: str, size: int) -> None:

@@ -111,6 +111,17 @@ def live_owner(path: AnyPath) -> Owner | None:
     return owner if is_elsewhere and _is_locked(lock_file) else None
 
 
+def lock_holder(path: str) -> int | None:
+    """Return the pid of a process that has an exclusive lock on a file, if the system shows it."""
+    try:
+        inode, lines = str(os.stat(path).st_ino), read_text(PROC_LOCKS).splitlines()
+    except OSError:
+        return None
+    rows = [line.split() for line in lines]
+    pids = [int(row[4]) for row in rows if row[3:4] == ["WRITE"] and row[5].rpartition(":")[2] == inode]
+    return max(pids, default=None)
+
+
 def _is_lock_on(line: str, inode: int, pid: int | None) -> bool:
     # Example: "1: FLOCK  ADVISORY  WRITE 4711 fe:00:9979414 0 EOF". A process in another pid namespace is
     # listed as 0, and on an overlay file system the device number differs from stat's. So match only the

@@ -33,6 +33,8 @@ from streamlog.storage.filesystem import DATA_FILE, FORMAT_FILE, METADATA
 from streamlog.storage.journal import Journal
 from streamlog.storage.journal_format import JOURNAL_FILE, RING_START, Header, SteadyState, SteadyStore
 from streamlog.storage.journal_inspection import Inspection, Replay, commits_since, inspect, read_newest_meta
+from streamlog.storage.ownership import lock_holder
+from streamlog.storage.stopped_processes import wait_for_process
 
 if TYPE_CHECKING:
     from streamlog.runtime import Runtime
@@ -101,7 +103,11 @@ def _pass_gate(stack: ExitStack, location: str, presence: int) -> bool | None:
         return False  # the directory is new or unusable
     descriptor = _open(stack, gate, os.O_RDONLY)
     stack.callback(_flock, descriptor, fcntl.LOCK_UN)  # a forked child may share the descriptor
-    _flock(descriptor, fcntl.LOCK_EX)
+    wait_for_process(
+        lambda: _flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB) is not False,
+        location,
+        lambda: lock_holder(gate),
+    )
     _flock(presence, fcntl.LOCK_SH)  # wait for a failed or killed recovery to release its lock
     return _flock(presence, fcntl.LOCK_EX | fcntl.LOCK_NB)
 

@@ -18,7 +18,6 @@ from typing import Final
 from streamlog.errors import StorageError
 from streamlog.storage import failed_syncs
 from streamlog.storage.env import remove_files
-from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import (
     DATA_FILE,
     DIRECTORY_MODE,
@@ -29,6 +28,7 @@ from streamlog.storage.filesystem import (
     translated,
 )
 from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE
+from streamlog.storage.permissions import give_away
 
 _COMPLETE: Final = "REPLACEMENT"
 _PARTIAL: Final = "REPLACEMENT.partial"

@@ -13,6 +13,8 @@ from streamlog.storage import filesystem
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment
 
+PIDS_MAX: Final = 1 << 22
+"""Linux's limit. A `ReaderTable` adds a multiple of this to a pid."""
 LIVE_SHARE_FULL: Final = 0.75
 """If less than this fraction of a full store's pages hold data, an old reader is pinning the rest."""
 
@@ -69,7 +71,7 @@ def _readers(engine: Any, pins: Iterable[int]) -> list[tuple[int, int]]:
     `pins` are the transactions that this process's journal has pinned. They are not counted as readers.
     """
     rows = [line.split() for line in engine.readers().splitlines() if line[-1:].isdigit()]
-    readers = [(int(transaction), int(pid)) for pid, _, transaction in rows]
+    readers = [(int(transaction), int(pid) % PIDS_MAX) for pid, _, transaction in rows]
     for pin in pins:
         if (pin, os.getpid()) in readers:
             readers.remove((pin, os.getpid()))

@@ -112,7 +112,35 @@ class RecordAccumulator:
     def check_open(self) -> None:
         if self.is_closed:
             raise ClosedError("this producer is closed; create a new one with cluster.producer(...)")
-        self._backend.check_usable()
+        self._check_backend()
+
+    def _check_backend(self) -> None:
+        backend = self._backend
+        try:
+            backend.check_usable()
+        except ClosedError:
+            if backend is self._backend:  # otherwise `move_to` has just replaced it
+                raise
+
+    def move_to(self, backend: WritableBackend, timeout_ms: int) -> None:
+        """Continue with another backend of the same cluster, once all records so far have been written.
+
+        Raises StreamlogTimeoutError, and then nothing has changed.
+        """
+        if backend is not self._backend:
+            self.sender.run_step(self._move, backend, timeout_ms)
+
+    def _move(self, backend: WritableBackend, timeout_ms: int) -> None:
+        sender, images = self.sender, backend.topics
+        if not self.is_closed:
+            self._close_and_send(None)
+        for batch in tuple(sender.in_flight):
+            if not batch.settle() and batch.pending is not None:
+                self._backend.wait(batch.pending, timeout_ms)
+        self._backend = sender.backend = backend
+        self._images, sender.identity = images, None
+        for buffer in self.topics.values():
+            buffer.images = images
 
     def partition_count(self, topic: str) -> int:
         return len(self._backend.topic(topic).partitions)
@@ -436,7 +464,7 @@ class RecordAccumulator:
     def await_batch(self, batch: ProducerBatch, timeout: float | None) -> None:
         if self._loop is not None:
             self._loop.refuse_waiting((batch,))
-        self._backend.check_usable()
+        self._check_backend()
         if not batch.is_sent and self._backend.is_replicated:
             # Leave the leader's turn to the wait below. The followers then know that a caller will run their
             # fetches, and no watchdog thread has to check on them.
@@ -455,7 +483,7 @@ class RecordAccumulator:
     def await_batches(self, batches: Sequence[ProducerBatch], timeout: float | None) -> None:
         if self._loop is not None:
             self._loop.refuse_waiting(batches)
-        self._backend.check_usable()
+        self._check_backend()
         timeout_ms = milliseconds("result", timeout, self._default_timeout_ms)
         if not all(batch.is_sent for batch in batches):
             self._write(batches)
@@ -547,7 +575,7 @@ class RecordAccumulator:
         try:
             if not self.sender.run_step(self._stop_accepting):
                 return
-            self._backend.check_usable()
+            self._check_backend()
             self.flush(timeout_ms)
         except StreamlogError:
             self._end()

@@ -7,6 +7,7 @@
 The child must close its copy of an environment before it can open the file, and that hangs if a thread of the
 parent was inside LMDB at the fork. A thread may need a second snapshot to end its first, so a pause that does
 not succeed quickly is lifted and tried again. If none succeeds, the child gets StoreForkedError.
+A fork in C has no pause, so its child gets that error unless the threads were idle.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from streamlog.client.cluster.internals import renew_after_fork
 from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.errors import ClosedError
-from streamlog.runtime import ThreadedRuntime, TurnLock, call_all, new_reentrant_lock
+from streamlog.runtime import ThreadedRuntime, TurnLock, call_all, forks, new_process_lock
 from streamlog.runtime.clock import SystemClock, give_way
 from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
@@ -35,8 +36,8 @@ if TYPE_CHECKING:
 PAUSE_MS_MAX: Final = 10_000
 
 _watched: Final[weakref.WeakSet[OpenCluster]] = weakref.WeakSet()
-_forking: Final = new_reentrant_lock()
-_gate: Final = new_reentrant_lock()
+_forking: Final = new_process_lock()
+_gate: Final = new_process_lock()
 _held: Final[list[TurnLock]] = []
 _paused: Final[list[Environment]] = []
 _clock: Final = SystemClock()
@@ -87,6 +88,7 @@ def _directories() -> list[SharedDirectory]:
 
 
 def _before() -> None:
+    forks.notice()
     _forking.acquire()
     deadline_ms, patience_ms = _clock.monotonic_ms() + PAUSE_MS_MAX, 2
     while _directories() and not _try_to_pause(patience_ms):
@@ -145,11 +147,15 @@ def _in_parent() -> None:
         _forking.release()
 
 
+def _check_idle() -> None:
+    """In a child that was forked in C, find out whether the parent happened to be idle."""
+    if not _try_to_pause(0):
+        _paused.clear()
+
+
 def _in_child() -> None:
     if _watched:
         forget_unfinished_imports()
-    _forking._at_fork_reinit()
-    _gate._at_fork_reinit()
     _held.clear()
     while _paused:
         _paused.pop().close_inherited()
@@ -185,7 +191,7 @@ class InheritedProducer:
         self.topics: dict[str, Any] = {}
         self._cluster = cluster
         self._producers = [weakref.ref(producer) for producer in producers]
-        self._lock = new_reentrant_lock()
+        self._lock = new_process_lock()
         self._successor: ProducerBackend | None = None
         self._install(cast("ProducerBackend", self))
 
@@ -212,4 +218,6 @@ class InheritedProducer:
             replace_backend(producer, backend)
 
 
-os.register_at_fork(before=_before, after_in_parent=_in_parent, after_in_child=_in_child)
+os.register_at_fork(before=_before, after_in_parent=_in_parent)
+forks.if_unannounced(_check_idle)
+forks.in_child(_in_child)

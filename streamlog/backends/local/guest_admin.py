@@ -22,12 +22,13 @@ CLEAN_MS_MAX = 24 * 3_600_000
 """Compaction takes as long as it takes."""
 
 
-def _needs_owner(guest: Guest, what: str) -> UnsupportedOperationError:
+def needs_owner(guest: Guest, what: str) -> UnsupportedOperationError:
+    """Return the error for an operation that this process cannot do as a guest."""
     location = guest.directory.location
     pid = read_owner(location).pid
     return UnsupportedOperationError(
         f"{what} is only possible in the owner of {location}, which is process {pid}; check "
-        "cluster.is_owner, or make `streamlog serve` the owner",
+        "cluster.is_owner, and note that an owner keeps the directory while it accepts Kafka clients",
         pid=pid,
     )
 
@@ -86,10 +87,10 @@ class GuestAdmin(StoredAdmin):
         self._backend.change("alter_client_quotas", dict(quotas), user, client_id)
 
     def network(self) -> NoReturn:
-        raise _needs_owner(self._backend, "injecting faults")
+        raise needs_owner(self._backend, "injecting faults")
 
     def listen(self, host: str, port: int, options: dict[str, Any]) -> NoReturn:
-        raise _needs_owner(self._backend, "accepting Kafka clients")
+        raise needs_owner(self._backend, "accepting Kafka clients")
 
 
 class GuestBrokerControl:
@@ -115,6 +116,6 @@ class GuestBrokerControl:
         self._admin.alter_config({"broker.rack": rack}, broker_id)
 
     def _reject(self, *_: object) -> NoReturn:
-        raise _needs_owner(self._guest, "injecting faults")
+        raise needs_owner(self._guest, "injecting faults")
 
     start = stop = crash = pause = resume = fill_disk = slow_disk = _reject

@@ -6,7 +6,7 @@ import atexit
 import os
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Literal
 
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
@@ -17,7 +17,7 @@ from streamlog.cluster.cluster import BrokerCluster
 from streamlog.config import ClusterConfig
 from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import plural
-from streamlog.runtime import WARNING, Logger, Runtime
+from streamlog.runtime import WARNING, Logger, Runtime, forks
 from streamlog.storage.directory import ClusterDirectory, absolute, locked_error, memory_directory
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ def open(
     brokers: int | None = None,
     sync: str = "full",
     mode: str = "rw",
-    shared: bool = False,
+    shared: bool | Literal["guest"] = False,
     config: Mapping[str, Any] | None = None,
     runtime: Runtime | None = None,
     **options: Any,
@@ -53,7 +53,8 @@ def open(
             are synced to disk every `flush_ms` and on close.
         mode: `"rw"`, or `"r"` for read-only access, which also works while another process is writing.
         shared: Let other processes on this machine write too. All of them must pass `shared=True` and the
-            same options, and any of them may exit or be killed. `":memory:"` and `mode="r"` ignore it.
+            same options, and any of them may exit or be killed. A short job can pass `"guest"`, to run the
+            brokers only while no other program has the directory open. `":memory:"` and `mode="r"` ignore it.
         config: Cluster options under Kafka's names, such as `{"num.partitions": 4}`.
         runtime: A `streamlog.testing.Simulation`, to run in virtual time. Defaults to real time and threads.
         **options: Cluster options as keywords, such as `auto_create_topics=True`. See `ClusterConfig`.
@@ -71,16 +72,17 @@ def open(
         raise ConfigError(
             f"invalid mode={mode!r}: expected 'rw' or 'r'", option="mode", value=mode, allowed="'rw' or 'r'"
         )
-    if not isinstance(shared, bool):
+    if not isinstance(shared, bool) and shared != "guest":
         raise ConfigError(
-            f"invalid shared={shared!r}: expected True or False",
+            f"invalid shared={shared!r}: expected True, False or 'guest'",
             option="shared",
             value=shared,
-            allowed="a bool",
+            allowed="a bool, or 'guest'",
         )
     _check_runtime(runtime)
     parsed = ClusterConfig.from_options(options, config)
     text = _checked_path(path)
+    forks.notice()
     if mode == "r":
         from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
 
@@ -88,7 +90,7 @@ def open(
     if (shared or _sharing_by_default) and not text.startswith(MEMORY):
         if parsed.replica_lag_max_messages is not None:
             _warn_of_lag_in_messages(parsed.replica_lag_max_messages)
-        return _open_shared(text, "program", brokers, sync, parsed, runtime)
+        return _open_shared(text, "job" if shared == "guest" else "program", brokers, sync, parsed, runtime)
     requested = {"brokers": brokers, "sync": sync, "config": parsed, "runtime": runtime}
     with registry.lock:
         key = identity(text)
@@ -153,14 +155,25 @@ def open_as_owner(
     brokers: int | None = None,
     sync: str = "full",
     config: Mapping[str, Any] | None = None,
+    takes_over: bool = True,
     **options: Any,
 ) -> Cluster:
-    """Open a shared directory as its owner. Raises ClusterLockedError if a program owns it."""
+    """Open a shared directory as its owner, until it is closed.
+
+    Raises ClusterLockedError if a server owns it or, unless `takes_over`, a program.
+    """
     text = _checked_path(path)
     if text.startswith(MEMORY):
         return open(text, brokers=brokers, sync=sync, config=config, **options)
     _check_sync(sync)
-    return _open_shared(text, "server", brokers, sync, ClusterConfig.from_options(options, config), None)
+    return _open_shared(
+        text,
+        "server" if takes_over else "benchmark",
+        brokers,
+        sync,
+        ClusterConfig.from_options(options, config),
+        None,
+    )
 
 
 def open_guest(
@@ -188,7 +201,7 @@ def _open_shared(
     given: Collection[str] | None = None,
 ) -> Cluster:
     """Open a shared directory. `given` names the options to insist on, if the others are the owner's."""
-    from streamlog.backends.local.shared import Role
+    from streamlog.backends.local.roles import Role
     from streamlog.backends.local.shared_opening import open_shared
     from streamlog.cluster.sharing.terms import adopting_terms, terms_of
 
@@ -294,7 +307,10 @@ def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
     from streamlog.version import VERSION
 
     return ClusterDirectory.open(
-        text, allow_network_fs=config.allow_network_fs, written_by=f"streamlog {VERSION}"
+        text,
+        allow_network_fs=config.allow_network_fs,
+        unix_group=config.unix_group,
+        written_by=f"streamlog {VERSION}",
     )
 
 
@@ -328,6 +344,7 @@ def close_all() -> None:
     Offsets are not committed: the program may be exiting because of an exception, so the current record may
     not have been processed.
     """
+    forks.notice()
     for opened in list(registry.clusters.values()):
         pending = 0
         for cluster in list(opened.handles):

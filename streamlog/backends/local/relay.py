@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.errors import StorageError, StreamlogTimeoutError
-from streamlog.runtime import WARNING, Logger, ThreadedRuntime, new_reentrant_lock
+from streamlog.runtime import WARNING, Logger, ThreadedRuntime, forks, new_process_lock
 from streamlog.storage.ownership import live_owner, read_owner
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ TAKEOVER_POLL_MS: Final = 5
 
 Handler = Callable[[dict[str, Any]], Any]
 
-_lock: Final = new_reentrant_lock()
+_lock: Final = new_process_lock()
 _servers: Final[dict[BrokerCluster, tuple[Server, list[Handler]]]] = {}
 """The servers of exclusive owners, with their handlers."""
 
@@ -175,9 +175,4 @@ def _nothing() -> None:
     pass
 
 
-def _reset_after_fork() -> None:
-    _lock._at_fork_reinit()
-    _servers.clear()
-
-
-os.register_at_fork(after_in_child=_reset_after_fork)
+forks.in_child(_servers.clear)

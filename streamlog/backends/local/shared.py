@@ -1,10 +1,11 @@
-"""One opening of a shared directory: the owner, a guest, or a guest whose process has taken over.
+"""One opening of a shared directory: a guest, and the brokers while this process is the owner.
 
-    no owner --lock, listen, open the brokers--> owner; clients use the brokers as in an exclusive cluster
-    an owner --connect--> guest --the owner is lost, and this process wins the lock--> guest and owner
+    no owner --lock, listen, open the brokers--> owner, and the guest of its own host
+    an owner --connect--> guest --the owner is lost or hands over, and this process wins the lock--> owner
 
-After a takeover, new clients use the brokers directly, and existing ones keep the guest. A command is always
-a guest, so that it can give its brokers up when a program arrives.
+Clients use the guest, which survives every change of the owner. For speed, there are two exceptions. An owner's
+producers without transactions use the brokers directly, and are moved to the guest before a handover. An owner
+that never hands over uses the brokers for all clients.
 
 `Cluster` and its topic and group handles hold the `SharedDirectory`, which forwards to the backend. That lets
 them reconnect in a forked child. Producers and consumers hold the backend itself.
@@ -18,31 +19,35 @@ Invariants:
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
-from enum import Enum
+import weakref
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, get_args
+from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import msgspec
 
 from streamlog.backends.local.admin import LocalAdmin
-from streamlog.backends.local.clients import LocalClients
+from streamlog.backends.local.guest_admin import GuestAdmin, needs_owner
+from streamlog.backends.local.roles import Priority, Role
 from streamlog.client.cluster.registry import identity, registry
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.sharing.frames import Terms
 from streamlog.cluster.sharing.host import Host
 from streamlog.cluster.sharing.terms import check_terms, config_of
-from streamlog.config import ConsumerConfig, ProducerConfig
+from streamlog.config import ProducerConfig
 from streamlog.errors import (
     ClosedError,
     ClusterLockedError,
     NotAStreamlogDirectoryError,
     StorageError,
+    StreamlogError,
     StreamlogTimeoutError,
 )
-from streamlog.runtime import Runtime, ThreadedRuntime, call_all, call_in_thread, new_reentrant_lock
+from streamlog.runtime import WARNING, Logger, Runtime, ThreadedRuntime, call_all, forks, new_process_lock
+from streamlog.runtime.greenlets import ThreadKind
 from streamlog.storage import guests
-from streamlog.storage.directory import ClusterDirectory, locked_error, read_format
+from streamlog.storage.directory import ClusterDirectory, locked_error
 from streamlog.storage.env import Sync
 from streamlog.storage.ownership import live_owner, read_owner
 from streamlog.version import VERSION
@@ -50,10 +55,10 @@ from streamlog.version import VERSION
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager
 
+    from streamlog.backends.local.accumulator import RecordAccumulator
+    from streamlog.backends.local.backend import WritableBackend
     from streamlog.client.admin import Admin
-    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
-    from streamlog.client.producing.backend import ProducerBackend
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.cluster.sharing.guest import Guest
     from streamlog.cluster.sharing.handlers import Handler
@@ -62,28 +67,13 @@ if TYPE_CHECKING:
 OPENING_MS_MAX: Final = 60_000
 OPENING_POLL_MS: Final = 2
 PRECEDENCE_MS: Final = 1_000
-"""The time for which a command leaves a free directory to a program. The program may be stopped."""
+"""The time for which a free directory is left to a process with a higher priority, which may be stopped."""
 FINISHING_MS: Final = 5_000
 """The time that closing gives relayed requests and forwarded calls to finish."""
 
 
-class Role(Enum):
-    """The part that an opening takes in choosing the owner."""
-
-    PROGRAM = "program"
-    """It is the owner if there is none, and remains so."""
-    SERVER = "server"
-    """Like a program, but it fails to open if a program is the owner."""
-    COMMAND = "command"
-    """It is always a guest. It runs the brokers if no other process does, until a program arrives."""
-    GUEST = "guest"
-    """Like a command, but it keeps the brokers."""
-
-
 class SharedDirectory:
-    """The `Backend` of a shared directory. Attributes that are not defined here are those of `backend`."""
-
-    is_foreign = False
+    """The `Backend` of a shared directory. Attributes that are not defined here are those of its guest."""
 
     def __init__(
         self,
@@ -105,7 +95,9 @@ class SharedDirectory:
 
     def reset(self) -> None:
         """Return to the state before `connect`, without closing anything. Called in a forked child."""
-        self.backend: Any = None
+        self._joined: Guest | None = None
+        """The guest, once an owner has admitted it."""
+        self._thread_kind: ThreadKind | None = None
         self.guest: Guest | None = None
         self.local: BrokerCluster | None = None
         """The brokers, while this opening runs them."""
@@ -113,7 +105,11 @@ class SharedDirectory:
         self._host: Host | None = None
         self._reader: ClusterReader | None = None
         self._admins: dict[object, Admin] = {}
-        self._connecting = new_reentrant_lock()
+        self._connecting = new_process_lock()
+        self._deciding = new_process_lock()
+        """Held to decide between a handover and a claim or a new producer of this process."""
+        self._claims = 0
+        self._direct_producers: dict[weakref.ref[RecordAccumulator], None] = {}
         is_simulated = not isinstance(self.runtime, ThreadedRuntime)
         self._lock: AbstractContextManager[object] = (
             _SimulatedLock(self.runtime) if is_simulated else registry.lock
@@ -123,39 +119,49 @@ class SharedDirectory:
         self._ownerless_since_ms: int | None = None
 
     def __repr__(self) -> str:
-        return f"SharedDirectory({self.location!r}, {self.role.value}, {self.backend!r})"
+        return f"SharedDirectory({self.location!r}, {self.role.value}, {self.guest!r})"
 
     def __getattr__(self, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(name)
-        return getattr(self.backend or self.connect(), name)
+        return getattr(self.connect(), name)
+
+    @property
+    def is_foreign(self) -> bool:
+        """False, because a forked child joins the directory itself."""
+        forks.notice()
+        return False
 
     def check_usable(self) -> None:
-        (self.backend or self.connect()).check_usable()
+        self.connect().check_usable()
+        if self._thread_kind is not None:
+            self._thread_kind.check()
 
     # -- opening ---------------------------------------------------------------------------------------------
 
-    def connect(self) -> Any:
-        """Become the owner or a guest, unless that has happened, and return the backend."""
+    def connect(self) -> Guest:
+        """Join the directory, unless that has happened, and return the guest."""
+        forks.notice()
+        if self._joined is not None:
+            return self._joined
         with self._connecting:
             if self.closed:
                 raise ClosedError(
                     f"the cluster at {self.location} is closed; open it again with streamlog.open(...)"
                 )
-            if self.backend is None:
+            if self._joined is None:
+                self._thread_kind = ThreadKind()
                 try:
-                    self.backend = self._join()
+                    self._joined = self._join()
                 except BaseException:
                     self._leave()
                     self.reset()
                     raise
-            return self.backend
+            return self._joined
 
-    def _join(self) -> BrokerCluster | Guest:
+    def _join(self) -> Guest:
         deadline_ms = self.runtime.clock.monotonic_ms() + OPENING_MS_MAX
         while (connection := self._find_owner()) is None:
-            if self.local is not None and not self.terms.adopts:
-                return self.local
             if self.runtime.clock.monotonic_ms() >= deadline_ms:
                 raise self._not_admitted()
             if self.local is None:
@@ -165,10 +171,9 @@ class SharedDirectory:
         if not guest.link.wait(admission, deadline_ms - self.runtime.clock.monotonic_ms()):
             raise self._not_admitted()
         admission.result()
-        if self.role is Role.SERVER and self.local is None:
+        if self.role.must_own and self.local is None:
             raise ClusterLockedError(
-                f"{self.location} is already owned by process {admission.reply.pid}; start the server before "
-                "the other processes, or call cluster.listen() in that one",
+                f"{self.location} is already served by process {admission.reply.pid}; stop that one first",
                 path=self.location,
                 pid=admission.reply.pid,
             )
@@ -179,7 +184,7 @@ class SharedDirectory:
         pid = read_owner(self.location).pid
         return StreamlogTimeoutError(
             f"cannot open {self.location}: its owner, process {pid}, did not respond within {OPENING_MS_MAX} "
-            "ms; check that it is not stopped, and restart it if LOCK or the socket OWNER was deleted",
+            "ms; check that it is not stopped",
             timeout_ms=OPENING_MS_MAX,
             pid=pid,
         )
@@ -195,19 +200,27 @@ class SharedDirectory:
                 self._reader = acquire_reader(self.location, config_of(self.terms), self.runtime, self._lock)
             incarnation = f"{self.runtime.random.getrandbits(64):016x}"
             presence = _unless_unshareable(
-                lambda: guests.Presence(self.location, incarnation, self.terms.adopts)
+                lambda: guests.Presence(self.location, incarnation, self.priority())
             )
             poller = self._transport.poller()
             self.guest = guest = Guest(
-                self._reader, presence, self.terms, self.runtime, poller, self._find_owner, self.handlers
+                self._reader,
+                presence,
+                self.terms,
+                self.runtime,
+                poller,
+                self._find_owner,
+                self.handlers,
+                self.priority,
             )
         except BaseException:
             connection.close()
             if presence is not None:
                 presence.close()
             raise
-        if self.local is not None:
-            _attach(guest, self.local)
+        with self._lock:  # a handover may have begun
+            if self.local is not None:
+                _attach(guest, self.local)
         guest.link.start(connection)
         return guest
 
@@ -227,22 +240,24 @@ class SharedDirectory:
             except BaseException:
                 connection.close()
                 raise
-        elif self.local is None and not self._defers_to_program() and self._try_to_own() and self.guest:
+        elif self.local is None and not self._defers_to_another() and self._try_to_own() and self.guest:
             return self._transport.connect(self.location)  # the guest of its own host
         return connection
 
     def _check_not_deleted(self) -> None:
         """Keep a guest, which reads the old stores, from writing to a new cluster at the same path."""
         guest = self.guest
-        if guest is not None and (
-            guest.incarnation not in guests.incarnations(self.location) or read_format(self.location) is None
-        ):
+        if guest is None:
+            return
+        if not guest.directory.is_in_place():
             raise NotAStreamlogDirectoryError(
                 f"{self.location} was deleted while it was open", path=self.location
             )
+        guest.presence.restore()
 
-    def _defers_to_program(self) -> bool:
-        if self.role is not Role.COMMAND or all(guest.adopts for guest in guests.live_guests(self.location)):
+    def _defers_to_another(self) -> bool:
+        priority = self.priority()
+        if all((guest.priority or 0) <= priority for guest in guests.live_guests(self.location)):
             return False
         now_ms = self.runtime.clock.monotonic_ms()
         if self._ownerless_since_ms is None:
@@ -260,6 +275,7 @@ class SharedDirectory:
                     allow_network_fs=config_of(self._own_terms()).allow_network_fs,
                     written_by=f"streamlog {VERSION}",
                     shared=True,
+                    unix_group=config_of(self._own_terms()).unix_group,
                 )
             except ClusterLockedError:
                 owner = live_owner(self.location)
@@ -305,10 +321,7 @@ class SharedDirectory:
                 directory, terms.brokers, terms.sync or "full", config_of(terms), self.runtime, metrics
             )
             undo.insert(1, local.close)
-            local.own_name = local.incarnation if guest is None else guest.own_name
-            handlers = self.handlers if guest is None and not self.terms.adopts else []
-            hand_over = self._hand_over if self.role is Role.COMMAND else None
-            host = Host(local, self._transport, listener, handlers, self._plugin, hand_over)
+            host = Host(local, self._transport, listener, self._plugin, self._hand_over, self.terms.adopts)
             undo.insert(0, host.close)
             host.start()
         except BaseException:
@@ -319,18 +332,59 @@ class SharedDirectory:
         if guest is not None:
             _attach(guest, local)
 
-    def _hand_over(self) -> None:
-        """Start giving the brokers up. Called by the host's thread, which cannot wait for itself."""
+    def priority(self) -> Priority:
+        local = self.local
+        if self._claims or (local is not None and local.listeners):
+            return Priority.SERVER
+        return self.role.priority(local is not None)
 
-        def run() -> None:
-            try:
-                self._stop_brokers()
-            finally:
-                self._ownerless_since_ms, self._is_handing_over = None, False
+    @contextmanager
+    def owning(self) -> Iterator[BrokerCluster]:
+        """Have the directory handed over to this process, and keep it during the block or while it listens."""
+        guest = self.connect()
+        with self._deciding:
+            self._claims += 1
+        try:
+            deadline_ms = self.runtime.clock.monotonic_ms() + OPENING_MS_MAX
+            if self.local is None or self._is_handing_over:
+                guest.greet_again()
+            while (local := self.local) is None or self._is_handing_over:
+                guest.check_usable()
+                if guest.was_refused_ownership:
+                    raise needs_owner(guest, "accepting Kafka clients")
+                if self.runtime.clock.monotonic_ms() >= deadline_ms:
+                    raise guest.timed_out("a request for ownership", OPENING_MS_MAX)
+                self.runtime.waiter().wait(OPENING_POLL_MS)
+            yield local
+        finally:
+            with self._deciding:
+                self._claims -= 1
+            guest.presence.record_priority(self.priority())
 
-        if not self._is_handing_over:
-            self._is_handing_over = True
-            call_in_thread(self.runtime, run)
+    def _hand_over(self, priority: int) -> bool:
+        """Start giving the brokers up if `priority` is higher than this process's, and return whether it is.
+
+        Called by the host's thread, which cannot wait for itself.
+        """
+        with self._deciding:
+            if priority > self.priority() and not self._is_handing_over:
+                self._is_handing_over = True
+                self.runtime.spawn("streamlog-handover", self._give_up_brokers)
+            return self._is_handing_over
+
+    def _give_up_brokers(self) -> None:
+        try:
+            guest, producers = self.guest, [reference() for reference in self._direct_producers.copy()]
+            if guest is not None:
+                for producer in filter(None, producers):
+                    producer.move_to(cast("WritableBackend", guest), FINISHING_MS)
+                guest.presence.record_priority(self.role.priority(False))
+            self._stop_brokers()
+        except StreamlogError as error:
+            if not self.closed:
+                Logger().log(WARNING, "cannot hand %s over to another process: %s", self.location, error)
+        finally:
+            self._ownerless_since_ms, self._is_handing_over = None, False
 
     def _stop_brokers(self) -> None:
         with self._lock:
@@ -358,37 +412,51 @@ class SharedDirectory:
         self.check_usable()
         return self.local is not None
 
-    def for_new_clients(self) -> Any:
-        """Return the backend for a new producer or consumer."""
-        backend, local = self.backend or self.connect(), self.local
-        return backend if local is None or self.role is Role.COMMAND else local
+    def for_clients(self) -> Any:
+        """Return the backend for a client that cannot be moved to another."""
+        guest = self.connect()
+        return self.local if self.role.must_own else guest
 
-    # After a takeover, lookups use the brokers too. The guest's snapshots show a commit just before the brokers
-    # apply it, so a new client could be given a topic or an offset that it does not know yet.
+    def plain_producer(self, config: ProducerConfig, loop: CallersLoop | None) -> RecordAccumulator:
+        """Create the backend of a producer without transactions."""
+        from streamlog.backends.local.accumulator import RecordAccumulator
+
+        guest = self.connect()
+        with self._deciding:
+            local = self._staying_brokers()
+            if local is not None:
+                accumulator = RecordAccumulator(local, config, loop)
+                self._direct_producers[weakref.ref(accumulator, self._direct_producers.pop)] = None
+                return accumulator
+        return RecordAccumulator(cast("WritableBackend", guest), config, loop)
+
+    def _staying_brokers(self) -> BrokerCluster | None:
+        """Return the brokers if this process runs them, unless they are about to stop."""
+        return None if self._is_handing_over or self.role is Role.COMMAND else self.local
+
+    # An owner looks topics up in its brokers. The guest's snapshots show a commit just before the brokers apply it,
+    # so a direct producer could be given a topic that it does not know yet.
 
     @property
     def topics(self) -> Any:
-        return self.for_new_clients().topics
+        guest = self.connect()
+        return (self._staying_brokers() or guest).topics
 
     def topic(self, name: str) -> Any:
-        return self.for_new_clients().topic(name)
+        guest = self.connect()
+        return (self._staying_brokers() or guest).topic(name)
 
     def partition(self, topic: str, number: int) -> Any:
-        return self.for_new_clients().partition(topic, number)
+        return self.for_clients().partition(topic, number)
 
     def leader_of(self, partition: Any) -> Any:
-        if self.guest is not None:
-            from streamlog.cluster.readonly.partitions import ReaderPartition
+        return self.for_clients().leader_of(partition)
 
-            if isinstance(partition, ReaderPartition):  # it may be from before the takeover
-                return self.guest.leader_of(partition)
-        return self.for_new_clients().leader_of(partition)
-
-    def admin(self) -> Admin:
-        backend = self.for_new_clients()
+    def admin(self, prefers_brokers: bool = False) -> Admin:
+        backend = self.for_clients()
+        if prefers_brokers:
+            backend = self._staying_brokers() or backend
         if backend not in self._admins:
-            from streamlog.backends.local.guest_admin import GuestAdmin
-
             self._admins[backend] = (LocalAdmin if isinstance(backend, BrokerCluster) else GuestAdmin)(
                 backend
             )
@@ -418,7 +486,8 @@ class SharedDirectory:
 
     def close(self) -> None:
         """Leave the directory. If this process is the owner, a guest takes over. Idempotent."""
-        if self.backend is None or not self.backend.after_own_turn(self.close):
+        forks.notice()
+        if self._joined is None or not self._joined.after_own_turn(self.close):
             self.closed = True
             self._leave()
 
@@ -434,42 +503,6 @@ class SharedDirectory:
             reader, self._reader = self._reader, None
             if reader is not None:
                 registry.release_reader(reader)
-
-
-class SharedAdmin:
-    """The `Admin` of a shared directory, which depends on whether this process is its owner right now."""
-
-    def __init__(self, shared: SharedDirectory) -> None:
-        self._shared = shared
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._shared.admin(), name)
-
-    def path(self) -> Any:
-        from pathlib import Path
-
-        return Path(self._shared.given_location)
-
-    def summary(self) -> str:
-        if self._shared.backend is None:
-            return "shared"
-        return f"{self._shared.admin().summary()} shared, {'owner' if self._shared.local else 'guest'}"
-
-
-class SharedClients:
-    """The `ClientFactory` of a shared directory."""
-
-    producer_config = ProducerConfig
-    consumer_config = ConsumerConfig
-
-    def __init__(self, shared: SharedDirectory) -> None:
-        self._shared = shared
-
-    def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
-        return LocalClients(self._shared.for_new_clients()).producer(config, loop)
-
-    def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
-        return LocalClients(self._shared.for_new_clients()).consumer(config, on_close)
 
 
 class _SimulatedLock:
@@ -500,7 +533,7 @@ def transport_of(runtime: Runtime) -> Transport:
 
 def _attach(guest: Guest, local: BrokerCluster) -> None:
     """Connect a guest to the brokers that its own process runs."""
-    guest.link.local = local
+    guest.link.local, local.own_name = local, guest.own_name
     guest.metrics.events, guest.metrics.produced = local.metrics.events, local.metrics.produced
     guest.metrics.collect(local.metrics.readings)
 

@@ -8,12 +8,14 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.backends.local import forking
-from streamlog.backends.local.shared import Role, SharedAdmin, SharedClients, SharedDirectory
+from streamlog.backends.local.roles import Role
+from streamlog.backends.local.shared import SharedDirectory
+from streamlog.backends.local.shared_clients import SharedAdmin, SharedClients
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import OpenCluster, identity, registry
 from streamlog.cluster.sharing.terms import check_brokers, check_terms
 from streamlog.errors import ConfigError, InvalidRequestError
-from streamlog.runtime import Runtime, new_reentrant_lock
+from streamlog.runtime import Runtime, forks, new_process_lock
 from streamlog.storage.directory import absolute, locked_error
 
 if TYPE_CHECKING:
@@ -24,20 +26,22 @@ if TYPE_CHECKING:
 PLUGINS: Final = frozenset({"streamlog.client.cluster.owner_view", "streamlog.ui.owner"})
 """The modules whose `answer(cluster, request)` a relayed request may call in the owner."""
 
-_opening: Final = new_reentrant_lock()
-os.register_at_fork(after_in_child=_opening._at_fork_reinit)
+_opening: Final = new_process_lock()
 
 
 def open_shared(path: str, terms: Terms, role: Role, runtime: Runtime | None) -> Cluster:
     """Open a shared directory. Only a program's opening is reused by others in the process."""
+    forks.notice()
     location = absolute(path)
-    if role is not Role.PROGRAM:
+    if not role.is_program:
         return _open(location, terms, role, runtime)
     with _opening:
         with registry.lock:
             opened = registry.clusters.get(identity(location))
             if opened is not None and not opened.backend.closed:
                 _check_same_opening(location, opened, terms, runtime)
+                if role is Role.PROGRAM:
+                    cast("SharedDirectory", opened.backend).role = role  # the process is more than a job
                 cluster = Cluster(opened)
             else:
                 cluster = None
@@ -75,7 +79,7 @@ def _open(location: str, terms: Terms, role: Role, runtime: Runtime | None) -> C
         cluster = Cluster(opened)
         shared.connect()
         with registry.lock:
-            if role is Role.PROGRAM:
+            if role.is_program:
                 opened.key = identity(location) or opened.key
             registry.clusters[opened.key] = opened
         return cluster

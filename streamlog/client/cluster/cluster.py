@@ -120,9 +120,10 @@ class Cluster(
 
     @property
     def is_owner(self) -> bool:
-        """Whether this process runs the cluster's brokers, which `listen` and fault injection require.
+        """Whether this process runs the cluster's brokers, which fault injection requires.
 
-        In a shared directory, this is true in one process, and becomes true in another when that one exits.
+        In a shared directory, this is true in one process, and becomes true in another when that one exits
+        or hands the directory over.
         It is false with `mode="r"` and for Apache Kafka.
         """
         self._check_open()

@@ -44,7 +44,7 @@ class ListenerMixin:
     def listen(self, host: str = "127.0.0.1", port: int = 0, **options: Any) -> Listener:
         """Start a Kafka-protocol server, so that standard Kafka clients can connect to this cluster.
 
-        Closing the cluster also closes the listener.
+        Closing the cluster also closes the listener. In a shared directory, this process becomes the owner.
 
         Args:
             host: The address to listen on. An address that other machines can reach requires `users`,
@@ -60,6 +60,7 @@ class ListenerMixin:
 
         Raises:
             ListenerError: The address is unavailable, or other machines could connect without authentication.
+            UnsupportedOperationError: Another process of a shared directory is listening.
             ConfigError: An option is unknown or has an invalid value.
 
         Example:

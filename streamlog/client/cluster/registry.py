@@ -12,7 +12,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.runtime import call_all, call_in_thread, new_reentrant_lock
+from streamlog.runtime import call_all, call_in_thread, forks, new_process_lock
 
 if TYPE_CHECKING:
     from streamlog.client.admin import Admin, ClientFactory
@@ -71,7 +71,7 @@ class Registry:
         self.readers: dict[object, OpenReader] = {}
         self.owners: dict[object, Backend] = {}
         """The brokers that this process runs for shared directories."""
-        self.lock = new_reentrant_lock()
+        self.lock = new_process_lock()
 
     def add(
         self, backend: Backend, admin: Admin, clients: ClientFactory, key: object, options: dict[str, Any]
@@ -104,7 +104,6 @@ class Registry:
                 for handle in filter(None, map(producers.handle_of, producers)):
                     detach_after_fork(handle)
         self.clusters.clear()
-        self.lock = new_reentrant_lock()  # another thread of the parent may have held it
 
 
 registry: Final = Registry()
@@ -136,5 +135,4 @@ def identity(text: str) -> object | None:
     return (found.st_dev, found.st_ino)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=registry.clear_after_fork)
+forks.in_child(registry.clear_after_fork)

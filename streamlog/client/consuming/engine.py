@@ -41,6 +41,8 @@ from streamlog.client.consuming.offsets import OffsetLookup
 from streamlog.client.metrics import ConsumerTraffic
 from streamlog.errors import ClosedError, IllegalStateError, StreamlogError
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime import forks
+from streamlog.runtime.forks import is_current
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -135,6 +137,8 @@ class ConsumerEngine:
         `in_step` is still set on return, and the calling method must clear it as its last action. If the call
         is interrupted before that, the flag stays set to show that the application never received the result.
         """
+        if not is_current[0]:
+            forks.notice()
         caller = self.runtime.caller()
         if self.in_step or self.caller is not None or self._closer is not None or self.is_closed:
             self._check_free(caller)
@@ -174,12 +178,13 @@ class ConsumerEngine:
 
     def check_open(self) -> None:
         """Raise ClosedError if the consumer or its cluster is closed."""
+        forks.notice()
         if self.is_closed or self.cluster.closed:
             self._check_closing(self.runtime.caller())
 
     def check_usable(self) -> None:
         """Raise ClosedError if the consumer is closed, or IllegalStateError if a step was interrupted."""
-        if self.is_closed or self.cluster.closed:
+        if self.is_closed or self.cluster.closed or not is_current[0]:
             self.check_open()
         if self.in_step and self.caller is None:
             raise _interrupted()

@@ -31,7 +31,9 @@ from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
 from streamlog.record import Headers
+from streamlog.runtime import forks
 from streamlog.runtime.clock import SystemClock
+from streamlog.runtime.forks import is_current
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
@@ -82,6 +84,7 @@ class Producer(SuggestsNames):
         return repr(self._backend)
 
     def __enter__(self) -> Producer:
+        forks.notice()
         self._backend.check_open()
         return self
 
@@ -144,6 +147,8 @@ class Producer(SuggestsNames):
         """
         if on_delivery is not None:
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
+        if not is_current[0]:
+            forks.notice()
         try:
             buffer = self._topics[topic]
             is_known = buffer.image is buffer.images.get(topic)
@@ -217,6 +222,7 @@ class Producer(SuggestsNames):
             offsets = [metadata.offset for metadata in sent.result()]
             ```
         """
+        forks.notice()
         written = None
         if speedups is not None and (found := speedups.write_pairs(self, topic, items)) is not None:
             segments, items = found
@@ -281,6 +287,7 @@ class Producer(SuggestsNames):
             producer.send_columns("totals", values=[b"12", b"7"], keys=[b"alice", b"bob"])
             ```
         """
+        forks.notice()
         backend = self._backend
         records = checked_outgoing(backend.buffer_of(topic), values, keys, timestamps, headers)
         return backend.append_columns(topic, records, partition)
@@ -317,6 +324,7 @@ class Producer(SuggestsNames):
         """
         if others:
             raise unknown_argument(self.flush, others)
+        forks.notice()
         self._backend.check_open()
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
 
@@ -337,6 +345,7 @@ class Producer(SuggestsNames):
         """
         if others:
             raise unknown_argument(self.close, others)
+        forks.notice()
         backend = self._backend
         timeout_ms = milliseconds("close", timeout, self._default_timeout_ms)
         if backend.is_foreign:
@@ -399,6 +408,7 @@ class Producer(SuggestsNames):
     @property
     def pending_records(self) -> int:
         """The number of accepted records that are not yet known to be written or to have failed."""
+        forks.notice()
         return self._backend.pending_records
 
     def partitions_for(self, topic: str) -> list[int]:
@@ -413,6 +423,7 @@ class Producer(SuggestsNames):
         Raises:
             UnknownTopicOrPartitionError: The topic does not exist.
         """
+        forks.notice()
         return list(range(self._backend.partition_count(topic)))
 
 

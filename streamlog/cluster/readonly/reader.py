@@ -60,7 +60,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.metrics import Meter, MetricsRegistry
-from streamlog.runtime import Runtime, ThreadedRuntime
+from streamlog.runtime import Runtime, ThreadedRuntime, forks
 from streamlog.storage import log
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment, Snapshot
@@ -227,6 +227,7 @@ class ClusterReader:
     @property
     def is_foreign(self) -> bool:
         """Whether the reader was inherited from a parent process."""
+        forks.notice()
         return os.getpid() != self._process
 
     def raise_closed(self) -> NoReturn:

@@ -25,8 +25,8 @@ from streamlog.storage import log
 from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment, Snapshot
-from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import can_register_reader
+from streamlog.storage.permissions import give_away
 
 
 class Stores:

@@ -19,7 +19,7 @@ from streamlog.core.group import group_events as events
 from streamlog.core.group.group_state import GroupView
 from streamlog.errors import InvalidRequestError, StreamlogError, UnknownServerError
 
-PROTOCOL: Final = 1
+PROTOCOL: Final = 2
 FRAME_BYTES_MAX: Final = 1 << 30
 FIRST_FRAME_BYTES_MAX: Final = 1 << 20
 """The limit for a connection that has not been admitted as a guest."""
@@ -51,6 +51,8 @@ class Visitor(msgspec.Struct, frozen=True):
     pid: int
     terms: Terms
     producer_ids_wanted: Annotated[int, msgspec.Meta(ge=0, le=1000)]
+    priority: int = 0
+    """The owner hands the directory over if its own priority is lower."""
 
 
 class Terms(msgspec.Struct, frozen=True):

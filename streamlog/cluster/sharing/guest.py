@@ -3,7 +3,7 @@
     producers --> Dispatcher --> Link --> the host of the owner, which looks like one broker
     consumers --> snapshots of the stores; the host reports changes and coordinates groups
 
-A guest stays a guest. If its process takes over, the link connects to the host in the same process.
+If its process is the owner, the link connects to the host in the same process.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.runtime import Runtime, call_all, call_in_thread, interrupts_lock_holder
+from streamlog.runtime import Runtime, call_all, call_in_thread, forks, interrupts_lock_holder
 from streamlog.runtime.address_space import raise_mmap_threshold
 from streamlog.storage.lmdb_errors import forked
 from streamlog.storage.ownership import read_owner
@@ -74,6 +74,7 @@ class Guest(GuestReader):
         poller: Poller,
         find_owner: Callable[[], Connection | None],
         handlers: list[Handler],
+        priority: Callable[[], int],
     ) -> None:
         """Create the guest. It is usable once `link.start` has been called and `link.admission` is done."""
         raise_mmap_threshold()
@@ -96,6 +97,9 @@ class Guest(GuestReader):
         self.call_transaction = self._transactions.call
         self.subscriptions = self.watches.subscriptions
         self._handlers = handlers
+        self._priority = priority
+        self._lacks_file = False
+        self._greeted_with = self._admitted_with = -1
         self._status = frames.Status(False, -1, -1)
         self._producer_ids: deque[int] = deque()
         self._ids_request: Pending | None = None
@@ -119,6 +123,7 @@ class Guest(GuestReader):
         )
 
     def check_usable(self) -> None:
+        forks.notice()
         if self.closed:
             self.raise_closed()
 
@@ -155,8 +160,27 @@ class Guest(GuestReader):
 
     def hello(self) -> frames.Hello:
         wanted = 0 if len(self._producer_ids) > PRODUCER_IDS // 2 else PRODUCER_IDS
-        visitor = frames.Visitor(self.incarnation, os.getpid(), self.terms, wanted)
+        self._greeted_with = self._priority()
+        self.presence.record_priority(self._greeted_with)
+        visitor = frames.Visitor(self.incarnation, os.getpid(), self.terms, wanted, self._greeted_with)
         return frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))
+
+    def greet_again(self) -> None:
+        """Reconnect, so that the host learns that this process's priority has risen."""
+        self._admitted_with = -1
+        self.link.reconnect()
+
+    @property
+    def was_refused_ownership(self) -> bool:
+        """Whether another process has admitted this guest despite its present priority."""
+        return self._admitted_with == self._priority() and self.link.local is None
+
+    def on_tick(self) -> None:
+        # Wait for a second tick, because the whole directory may be in the middle of its deletion.
+        was_deleted, self._lacks_file = self._lacks_file, self.presence.is_deleted()
+        if was_deleted and self.directory.is_in_place():
+            with suppress(StreamlogError):  # timeouts then stand in for the file
+                self.presence.restore()
 
     def on_frame(self, frame: Any) -> None:
         kind = type(frame)
@@ -173,7 +197,9 @@ class Guest(GuestReader):
 
     def _on_welcome(self, welcome: frames.Welcome) -> None:
         self._status = frames.Status(welcome.status.has_replicas, -1, -1)
-        self.welcome = welcome
+        self.welcome, self._admitted_with = welcome, self._greeted_with
+        if self._greeted_with < self._priority() and self.link.local is None:
+            self.link.reconnect()
         self._producer_ids += welcome.producer_ids
         if self.terms.adopts:
             self.sync, self.given_config = welcome.terms.sync or "full", config_of(welcome.terms)

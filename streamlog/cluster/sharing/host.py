@@ -41,6 +41,8 @@ if TYPE_CHECKING:
 CALLS_MAX: Final = 256
 REFRESH_MS: Final = 50
 RELAY_POLL_MS: Final = 20
+RESTORE_MS: Final = 1_000
+"""The interval at which the host checks that its socket has not been deleted."""
 
 
 class _Guest:
@@ -63,28 +65,29 @@ class Host(Server):
         brokers: BrokerCluster,
         transport: Transport,
         listener: Listener,
-        handlers: list[Handler],
         plugin: Callable[[str], Handler],
-        hand_over: Callable[[], None] | None,
+        hand_over: Callable[[int], bool],
+        adopts: bool,
     ) -> None:
         """Create the host.
 
         Args:
-            handlers: The handlers of this process, unless it is a guest of its own host.
             plugin: Returns the handler that a module provides.
-            hand_over: For a command, a function that starts closing the brokers so that a program gets them.
+            hand_over: Called with a visitor's priority. Returns whether the brokers are being closed for it.
+            adopts: Whether this process accepts the options of the next owner.
         """
-        super().__init__(brokers.runtime, transport, listener, brokers.directory.location, handlers)
+        super().__init__(brokers.runtime, transport, listener, brokers.directory.location, [])
         self.workers = Workers(brokers.runtime, "streamlog-host-call")
         self._brokers = brokers
         self._terms = terms_of(brokers.sync, brokers.given_config)
         self._plugin = plugin
-        self._hand_over = hand_over
+        self._hand_over, self._adopts = hand_over, adopts
         self._guests: dict[str, Session] = {}
         self._departures = Departures(brokers, self.workers.spawn)
         self._status = self._current_status()
         self._has_requests = False
         self._refresh_ms: int | None = None
+        self._restore_ms, self._is_deleted = 0, False
         self._relay_numbers = count(1)
         self._relayed: dict[int, Callable[[frames.Answers], None]] = {}
 
@@ -98,9 +101,8 @@ class Host(Server):
 
     def _timeout_ms(self) -> int | None:
         timeout_ms = self._departures.timeout_ms()
-        if self._refresh_ms is None:
-            return timeout_ms
-        return REFRESH_MS if timeout_ms is None else min(timeout_ms, REFRESH_MS)
+        limit_ms = RESTORE_MS if self._refresh_ms is None else REFRESH_MS
+        return limit_ms if timeout_ms is None else min(timeout_ms, limit_ms)
 
     def _after_reading(self) -> None:
         if self._has_requests:
@@ -132,6 +134,19 @@ class Host(Server):
             if self._refresh_ms is None and watches.is_incomplete:
                 self._refresh_ms = self.runtime.clock.monotonic_ms() + REFRESH_MS
         self._departures.check()
+        if self.runtime.clock.monotonic_ms() >= self._restore_ms:
+            self._restore_ms = self.runtime.clock.monotonic_ms() + RESTORE_MS
+            self._restore_socket()
+
+    def _restore_socket(self) -> None:
+        # Wait for a second check, because the whole directory may be in the middle of its deletion.
+        was_deleted, self._is_deleted = self._is_deleted, self._listener.is_deleted()
+        if was_deleted and self._is_deleted and self._brokers.directory.is_in_place():
+            listener = self._transport.listen(self.location)
+            self._poller.remove(self._listener)
+            self._listener.close()
+            self._listener, self._accepts_from_ms = listener, None
+            self._poller.add(listener)
 
     def _send_status(self, session: Session) -> None:
         if session.guest.status is not self._status:
@@ -173,9 +188,10 @@ class Host(Server):
             check_version(self.location, pid, hello.protocol, hello.version)
             visitor = frames.decode_value(hello.visitor, frames.Visitor)
             check_brokers(self.location, visitor.terms, len(brokers.metadata.image.brokers))
-            if self._hand_over is not None and not visitor.terms.adopts:
-                self._hand_over()
-                raise EOFError  # the program tries again until it gets the lock
+            if not self._adopts:
+                check_terms(self.location, pid, visitor.terms, self._terms)
+            if visitor.incarnation != brokers.own_name and self._hand_over(visitor.priority):
+                raise EOFError  # the visitor tries again until there is a new owner
             check_terms(self.location, pid, visitor.terms, self._terms)
         except StreamlogError as error:
             self.send(session, frames.Rejected(error))
@@ -302,8 +318,11 @@ class Host(Server):
             name = ask.plugin
             return answers(0, [lambda request: self._plugin(name)(request)], ask.request)
         deadline_ms = self.runtime.clock.monotonic_ms() + ask.timeout_ms
-        found = [answers(0, list(self._handlers), ask.request)]
-        for guest in guests.live_guests(self.location):
+        found: list[frames.Answers] = []
+        own_name = self._brokers.own_name
+        for guest in sorted(
+            guests.live_guests(self.location), key=lambda guest: guest.incarnation != own_name
+        ):
             if guest.has_handlers:
                 answer = self._relay(guest, ask.request, deadline_ms)
                 if answer is None:

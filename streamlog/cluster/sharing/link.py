@@ -61,6 +61,9 @@ class Client(Protocol):
     def subscriptions(self) -> Iterable[frames.Frame]:
         """Return the frames that must precede the requests on a new connection."""
 
+    def on_tick(self) -> None:
+        """Do upkeep, at most once in `TICK_MS`."""
+
     def on_frame(self, frame: Any) -> None:
         """Handle a frame that is not a reply."""
 
@@ -105,7 +108,7 @@ class Link:
         self._rejection: StreamlogError | None = None
         self._borrower: int | None = None
         self._lent_until_ms = 0
-        self._failures = 0
+        self._failures = self._upkeep_ms = 0
         self._task: Task | None = None
         self.admission = Pending(None)
         """Done when the first host has admitted or rejected this guest."""
@@ -120,6 +123,13 @@ class Link:
         if self._task is None or self._task.join():
             self._poller.close()
         self._fail_all(ClosedError("the cluster was closed before the directory's owner responded"))
+
+    def reconnect(self) -> None:
+        """Break the connection, if there is one. The link's thread makes a new one."""
+        connection = self._connection
+        if connection is not None:
+            connection.abort()
+            self._poller.wake()
 
     # -- sending ---------------------------------------------------------------------------------------------
 
@@ -330,10 +340,10 @@ class Link:
 
     def _on_welcome(self, connection: Connection, welcome: frames.Welcome) -> None:
         with self._lock:
+            self._connection, self._failures = connection, 0
             self._client.on_frame(welcome)
             for frame in self._client.subscriptions():
                 connection.queue(frames.encode(frame))
-            self._connection, self._failures = connection, 0
             connection.flush()
         self._client.on_frame(welcome.status)
         _finish(self.admission, welcome, None)
@@ -444,6 +454,9 @@ class Link:
             self._runtime.give_way()
         if self._unsent or not is_ready:
             self.advance()
+        if self._clock.monotonic_ms() >= self._upkeep_ms:
+            self._upkeep_ms = self._clock.monotonic_ms() + TICK_MS
+            self._client.on_tick()
 
     def _drop_abandoned(self) -> None:
         with self._lock:

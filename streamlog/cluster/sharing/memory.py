@@ -82,6 +82,9 @@ class MemoryListener(_Source):
     def accept(self) -> MemoryConnection | None:
         return self.inbox.popleft() if self.inbox else None
 
+    def is_deleted(self) -> bool:
+        return False
+
     def close(self) -> None:
         self.is_closed = True
         while self.inbox:

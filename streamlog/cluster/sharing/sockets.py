@@ -3,7 +3,7 @@
 Invariants:
 
  1. The socket is created while the directory's lock is held, so an existing one is stale and is replaced.
- 2. Other users cannot connect: the mode is 0600 before the socket starts listening.
+ 2. Other users cannot connect: the mode is 0600, or 0660 for a group, before the socket starts listening.
  3. A frame is never torn. If an exception, such as Ctrl-C, interrupts a transfer, the connection is broken.
  4. A forked child closes its copies of all descriptors. Otherwise no process would notice the parent's death.
 
@@ -12,6 +12,7 @@ Source: unix(7).
 
 from __future__ import annotations
 
+import _socket  # gevent does not patch it, and no call on a socket blocks
 import errno
 import os
 import select
@@ -20,16 +21,13 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from streamlog.cluster.sharing.frames import FRAME_BYTES_MAX, split
-from streamlog.runtime import Runtime, new_reentrant_lock
+from streamlog.runtime import Runtime, forks, greenlets, new_process_lock
 from streamlog.storage.directory import OWNER_SOCKET
-from streamlog.storage.file_locks import give_away
 from streamlog.storage.filesystem import FILE_MODE, failed
-
-if TYPE_CHECKING:
-    from socket import socket as Socket
+from streamlog.storage.permissions import give_away, is_for_group
 
 ADDRESS_BYTES_MAX: Final = 100
 """The longest socket path that is used directly. The limit is 108 bytes on Linux and 104 on macOS."""
@@ -38,12 +36,12 @@ RECEIVE_BYTES: Final = 256 * 1024
 SEND_BUFFER_BYTES: Final = 4 * 1024 * 1024
 FRAMES_PER_SEND_MAX: Final = 64
 BACKLOG: Final = 512
-HAS_EPOLL: Final = hasattr(select, "epoll")
-"""Only epoll lets one thread change what another waits for, which `lend` needs."""
 _NO_HOST: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ENOTSOCK, errno.ECONNREFUSED, errno.EAGAIN})
 
 _open: weakref.WeakSet[SocketConnection | SocketListener | SocketPoller] = weakref.WeakSet()
-_creating: Final = new_reentrant_lock()
+_watched_by_gevent: Final[list[object]] = []
+"""gevent aborts if a descriptor is closed while a greenlet waits for it, as the parent's do in a forked child."""
+_creating: Final = new_process_lock()
 """Held from creating a descriptor until it is in `_open`, and during a fork."""
 
 
@@ -60,12 +58,10 @@ class SocketTransport:
             raise failed(f"create the socket {OWNER_SOCKET} in {location}", location, error) from error
 
     def connect(self, location: str) -> SocketConnection | None:
-        import socket
-
         if not os.path.exists(os.path.join(location, OWNER_SOCKET)):
             return None
         with _creating:
-            connection = SocketConnection(socket.socket(socket.AF_UNIX), self._runtime)
+            connection = SocketConnection(_socket.socket(_socket.AF_UNIX), self._runtime)
         try:
             with _address(location) as address:
                 connection.socket.connect(address)
@@ -73,7 +69,8 @@ class SocketTransport:
             connection.close()
             if not isinstance(error, OSError):
                 raise
-            if error.errno in _NO_HOST:
+            # In a group's directory, a socket is private for a moment before it listens.
+            if error.errno in _NO_HOST or (error.errno == errno.EACCES and is_for_group(location)):
                 return None
             raise failed(f"connect to the socket {OWNER_SOCKET} in {location}", location, error) from error
         return connection
@@ -87,13 +84,11 @@ class SocketListener:
     """A listening socket."""
 
     def __init__(self, location: str, runtime: Runtime) -> None:
-        import socket
-
         self._runtime = runtime
         self._path = os.path.join(location, OWNER_SOCKET)
         self.poller: SocketPoller | None = None
         with _creating:
-            self.socket = socket.socket(socket.AF_UNIX)
+            self.socket = _socket.socket(_socket.AF_UNIX)
             _open.add(self)
         try:
             with suppress(FileNotFoundError):
@@ -112,27 +107,32 @@ class SocketListener:
     def accept(self) -> SocketConnection | None:
         with _creating:
             try:
-                return SocketConnection(self.socket.accept()[0], self._runtime)
+                descriptor, _ = self.socket._accept()  # type: ignore[attr-defined]
+                return SocketConnection(_socket.socket(fileno=descriptor), self._runtime)
             except (BlockingIOError, ConnectionError):
                 return None
+
+    def is_deleted(self) -> bool:
+        try:
+            return not os.path.samestat(os.stat(self._path), self._file)
+        except OSError:
+            return True
 
     def close(self) -> None:
         if self.socket.fileno() >= 0:
             with suppress(OSError):
-                if os.path.samestat(os.stat(self._path), self._file):  # otherwise it is a newer owner's
+                if not self.is_deleted():  # otherwise it may be a newer owner's
                     os.unlink(self._path)
             self.socket.close()
 
     def close_in_child(self) -> None:
-        self.socket.close()
+        _close_inherited(self.socket)
 
 
 class SocketConnection:
     """The `Connection` over a non-blocking socket."""
 
-    def __init__(self, connected: Socket, runtime: Runtime) -> None:
-        import socket
-
+    def __init__(self, connected: _socket.socket, runtime: Runtime) -> None:
         self.socket = connected
         self.poller: SocketPoller | None = None
         self.is_broken = self.is_blocked = self.pauses_when_blocked = False
@@ -141,17 +141,17 @@ class SocketConnection:
         self._partial = bytearray()
         self._lock = runtime.turn_lock()
         self._is_sending = self._is_lent = False
-        self._flags: int = getattr(socket, "MSG_NOSIGNAL", 0)  # a program may have restored SIGPIPE
-        self._both_directions = socket.SHUT_RDWR
+        self._flags: int = getattr(_socket, "MSG_NOSIGNAL", 0)  # a program may have restored SIGPIPE
         _open.add(self)
         connected.setblocking(False)
         with suppress(OSError):
-            connected.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
+            connected.setsockopt(_socket.SOL_SOCKET, _socket.SO_SNDBUF, SEND_BUFFER_BYTES)
 
     def queue(self, data: bytearray) -> None:
         self._unsent.append(data)
 
     def flush(self) -> None:
+        forks.notice()
         with self._lock:
             if self._is_sending:  # a finalizer or signal handler has interrupted this method
                 self._set_blocked(True)
@@ -225,24 +225,27 @@ class SocketConnection:
         return frames
 
     def lend(self, is_lent: bool) -> bool:
-        if HAS_EPOLL:
-            with self._lock:
-                self._is_lent = is_lent
-                self._update_poller()
-        return HAS_EPOLL
+        poller = self.poller
+        if poller is None or not poller.has_epoll:
+            return False
+        with self._lock:
+            self._is_lent = is_lent
+            self._update_poller()
+        return True
 
     def await_frames(self, timeout_ms: int) -> bool:
-        descriptor = self.socket.fileno()
-        if descriptor < 0:
+        descriptor, poller = self.socket.fileno(), self.poller
+        if descriptor < 0 or poller is None:
             return False
-        poll = select.poll()  # a new one, because a signal handler may call this method again
+        poll = poller.new_poll()  # a new one, because a signal handler may call this method again
         poll.register(descriptor, select.POLLIN)
         return bool(poll.poll(timeout_ms))
 
     def abort(self) -> None:
+        forks.notice()
         self.is_broken = True
         with self._lock, suppress(OSError):
-            self.socket.shutdown(self._both_directions)
+            self.socket.shutdown(_socket.SHUT_RDWR)
 
     def close(self) -> None:
         self.abort()  # also ends the connection for a subprocess that is starting and shares the descriptor
@@ -253,7 +256,7 @@ class SocketConnection:
 
     def close_in_child(self) -> None:
         self.is_broken, self.poller = True, None
-        self.socket.close()
+        _close_inherited(self.socket)
 
 
 class SocketPoller:
@@ -262,8 +265,11 @@ class SocketPoller:
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         """Scratch space for the one thread that is receiving."""
-        self._poll: Any = select.epoll() if HAS_EPOLL else select.poll()
-        self._unit_ms = 1000 if HAS_EPOLL else 1  # the unit of a timeout
+        self.new_poll, new_epoll = greenlets.from_select("poll"), greenlets.from_select("epoll")
+        self.has_epoll = new_epoll is not None
+        """Only epoll lets one thread change what another waits for, which `lend` needs."""
+        self._poll: Any = (new_epoll or self.new_poll)()
+        self._unit_ms = 1000 if self.has_epoll else 1  # the unit of a timeout
         self._sources: dict[int, Any] = {}
         self._bell: _Bell | None = _Bell()
         self._poll.register(self._bell.heard, select.POLLIN)
@@ -281,12 +287,16 @@ class SocketPoller:
 
     def modify(self, source: SocketConnection, events: int) -> None:
         self._poll.modify(source.socket.fileno(), events)
-        if not HAS_EPOLL:
+        if not self.has_epoll:
             self.wake()
 
     def wait(self, timeout_ms: int | None) -> list[Any]:
+        try:
+            events = self._poll.poll(None if timeout_ms is None else timeout_ms / self._unit_ms)
+        finally:
+            greenlets.stop_if_inherited()
         ready = []
-        for descriptor, _ in self._poll.poll(None if timeout_ms is None else timeout_ms / self._unit_ms):
+        for descriptor, _ in events:
             source = self._sources.get(descriptor)
             if source is not None:
                 ready.append(source)
@@ -302,10 +312,13 @@ class SocketPoller:
     def close(self) -> None:
         self._bell = None
         self._sources.clear()
-        if HAS_EPOLL:
+        if self.has_epoll:
             self._poll.close()
 
-    close_in_child = close
+    def close_in_child(self) -> None:
+        if greenlets.are_threads():
+            _watched_by_gevent.append(self._bell)
+        self.close()
 
 
 class _Bell:
@@ -357,13 +370,21 @@ def _address(location: str) -> Iterator[str]:
             yield os.path.join(link, OWNER_SOCKET)
 
 
+def _close_inherited(inherited: _socket.socket) -> None:
+    """Let go of the parent's socket. Under gevent, the descriptor stays valid; see `_watched_by_gevent`."""
+    if greenlets.are_threads() and inherited.fileno() >= 0:
+        unconnected = _socket.socket(_socket.AF_UNIX)
+        os.dup2(unconnected.fileno(), inherited.fileno(), inheritable=False)
+        unconnected.close()
+        inherited.detach()
+    inherited.close()
+
+
 def _close_in_child() -> None:
-    _creating._at_fork_reinit()
     for opened in list(_open):
         opened.close_in_child()
     _open.clear()
 
 
-os.register_at_fork(
-    before=_creating.acquire, after_in_parent=_creating.release, after_in_child=_close_in_child
-)
+os.register_at_fork(before=lambda: _creating.acquire(), after_in_parent=lambda: _creating.release())
+forks.in_child(_close_in_child)

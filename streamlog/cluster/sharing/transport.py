@@ -42,6 +42,9 @@ class Listener(Protocol):
     def accept(self) -> Connection | None:
         """Return a new connection, or None if there is none. Raises OSError if descriptors have run out."""
 
+    def is_deleted(self) -> bool:
+        """Return whether peers can no longer find this listener."""
+
     def close(self) -> None: ...
 
 

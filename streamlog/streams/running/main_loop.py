@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from contextlib import contextmanager
@@ -18,6 +17,7 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
+from streamlog.runtime import forks
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 
 if TYPE_CHECKING:
@@ -48,8 +48,7 @@ SLEEP_SECONDS: Final = 60.0
 _running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
 """The applications that are running in this process, by cluster and name."""
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_running.clear)  # a child inherits no running threads
+forks.in_child(_running.clear)  # a child inherits no running threads
 
 
 def topics_read(program: Program) -> set[str]:

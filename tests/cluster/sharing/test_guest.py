@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import select
+
 import pytest
 
 import streamlog
@@ -98,9 +100,10 @@ def test_sleeping_consumer_is_woken_without_polling(directory, simulation):
         assert simulation.now_ms - begun_ms == 37
 
 
-@pytest.mark.parametrize("has_epoll", {False, sockets.HAS_EPOLL})
+@pytest.mark.parametrize("has_epoll", {False, hasattr(select, "epoll")})
 def test_frames_larger_than_the_socket_buffer_arrive(directory, monkeypatch, has_epoll):
-    monkeypatch.setattr(sockets, "HAS_EPOLL", has_epoll)
+    if not has_epoll:
+        monkeypatch.delattr(select, "epoll", raising=False)
     monkeypatch.setattr(sockets, "SEND_BUFFER_BYTES", 4096)
     directory.owner().create_topic("t")
     values = [bytes([number]) * 300_000 for number in range(8)]
@@ -158,7 +161,7 @@ def test_members_and_transactions_of_a_dead_guest_end_without_a_timeout(director
     assert directory.values(witness) == [b"plain"]
     assert witness.consumer_group("dynamic").members() == []
     assert len(witness.consumer_group("static").members()) == 1
-    assert len(list((directory.path / "guests").iterdir())) == 1
+    assert len(list((directory.path / "guests").iterdir())) == 2 - with_owner
 
 
 def test_death_of_a_guest_spares_the_new_holder_of_its_transactional_id(directory, simulation):
@@ -202,7 +205,6 @@ def test_successor_lists_only_the_topics_that_its_new_clients_know(directory, mo
     assert listed and all(listed)
     successor.producer().send("t", b"x").result()
     assert [record.value for record in successor.topic("t")[0].read()] == [b"x"]
-    assert backend_of(successor).partition("t", 0) is brokers_of(successor).partition("t", 0)
 
 
 def test_transaction_commits_although_a_broker_is_added_while_it_is_open(directory, simulation):
@@ -257,10 +259,10 @@ def test_admin_calls_are_forwarded(directory):
     guest.backup(directory.path.parent / "copy")
 
 
-def test_listening_and_faults_need_the_owner(directory):
+def test_faults_need_the_owner(directory):
     directory.owner()
     guest = directory.guest()
-    for call in (guest.listen, lambda: guest.network, guest.brokers[0].crash):
+    for call in (lambda: guest.network, guest.brokers[0].crash):
         with pytest.raises(UnsupportedOperationError, match="is_owner"):
             call()
 

@@ -22,6 +22,7 @@ from streamlog.backends.local.opening import (
     open_for_command,
     share_by_default,
 )
+from streamlog.backends.local.roles import Priority
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import frames, guest, sockets
 from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError, UnsupportedVersionError
@@ -38,7 +39,7 @@ def test_exclusive_and_shared_openers_reject_each_other(directory):
     remote.run("cluster.close(); cluster = streamlog.open(sys.argv[1])")
     with pytest.raises(ClusterLockedError, match=r"exclusively.*shared=True"):
         directory.owner()
-    assert not (directory.path / "guests").exists()
+    assert not list((directory.path / "guests").iterdir())
 
 
 @pytest.mark.parametrize("is_shared", [True, False])
@@ -95,7 +96,7 @@ def test_different_option_is_rejected_by_name(directory, option):
 
 def test_directory_without_an_owner_is_reserved_for_its_guests(directory):
     directory.owner().close()
-    presence = Presence(str(directory.path), "0" * 16, adopts=False)  # a guest that is about to take over
+    presence = Presence(str(directory.path), "0" * 16, Priority.PROGRAM)  # a guest that is about to take over
     presence.record_terms("off", {"num_partitions": 5})
     with pytest.raises(ClusterLockedError, match="shared=True"):
         streamlog.open(directory.path)
@@ -108,7 +109,6 @@ def test_directory_without_an_owner_is_reserved_for_its_guests(directory):
 def test_liveness_of_a_guest_does_not_depend_on_its_pid(directory):
     """A process in another container has a pid that means nothing here, or belongs to another process."""
     directory.owner().close()
-    (directory.path / "guests").mkdir()
     (directory.path / "guests" / ("0" * 16)).write_text(f'{{"pid": {os.getpid()}}}')
     streamlog.open(directory.path).close()
 
@@ -117,7 +117,7 @@ def test_other_version_is_rejected_with_both_versions(directory, monkeypatch):
     directory.remote()
     monkeypatch.setattr(frames, "PROTOCOL", 99)
     monkeypatch.setattr(guest, "VERSION", "9.9.9")
-    with pytest.raises(UnsupportedVersionError, match=rf"{VERSION} \(protocol 1\).*9\.9\.9 \(protocol 99\)"):
+    with pytest.raises(UnsupportedVersionError, match=rf"{VERSION} \(protocol 2\).*9\.9\.9 \(protocol 99\)"):
         directory.owner()
 
 
@@ -164,12 +164,12 @@ def test_command_hands_over_to_a_program_and_takes_over_again(directory):
         assert any("BrokerTopicMetrics" in name for name in command.metrics())
 
 
-def test_server_takes_over_from_a_command_but_not_from_a_program(directory):
-    with open_for_command(directory.path), open_as_owner(directory.path) as server:
+def test_benchmark_takes_over_from_a_command_but_not_from_a_program(directory):
+    with open_for_command(directory.path), open_as_owner(directory.path, takes_over=False) as server:
         assert server.is_owner
     directory.owner()
-    with pytest.raises(ClusterLockedError, match="already owned"):
-        open_as_owner(directory.path, sync="off")
+    with pytest.raises(ClusterLockedError, match="already served"):
+        open_as_owner(directory.path, sync="off", takes_over=False)
 
 
 def test_unused_directory_of_a_command_is_emptied(tmp_path):
@@ -241,7 +241,9 @@ def test_deleting_the_lock_file_gives_no_second_owner(tmp_path, is_shared):
     with streamlog.open(tmp_path, shared=is_shared) as cluster:
         cluster.create_topic("t")
         (tmp_path / "LOCK").unlink()
-        assert "LOCK file was deleted or replaced" in second("exclusive")
+        assert ("is already open" if is_shared else "LOCK file was deleted or replaced") in second(
+            "exclusive"
+        )
         assert not is_shared or second("shared") == "guest\n"
         assert len(cluster.topic("t")[0].read()) == is_shared
     assert second("exclusive") == "owner\n"

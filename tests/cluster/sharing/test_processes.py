@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import select
 import signal
 
 import pytest
@@ -105,7 +106,7 @@ def test_stopped_guest_neither_blocks_the_host_nor_loses_its_membership(director
         "consumer = cluster.consumer_group('g', ['t']).consumer()\nwhile not consumer.assignment: consumer.poll(0.01)"
     )
     stopped.stop()
-    [session] = backend_of(owner)._host._guests.values()
+    _, session = backend_of(owner)._host._guests.values()
     sent, queue = [], session.connection.queue
     session.connection.queue = lambda data: (sent.append(data), queue(data))
     with directory.guest().producer() as producer:
@@ -127,7 +128,10 @@ def test_host_stops_reading_from_a_guest_that_does_not_read(directory, monkeypat
     deaf.queue(frames.encode(frames.Hello(frames.PROTOCOL, VERSION, frames.encode_value(visitor))))
     for _ in range(20_000):
         deaf.queue(request)
-    until(lambda: deaf.flush() or (sessions and sessions["0" * 16].connection.is_blocked), seconds=60)
+    until(
+        lambda: deaf.flush() or ("0" * 16 in sessions and sessions["0" * 16].connection.is_blocked),
+        seconds=60,
+    )
     guest = directory.guest()
     for number in range(20):  # each call gives the host another round in which it could read
         deaf.flush()
@@ -162,7 +166,7 @@ def test_next_call_continues_after_an_interrupt(directory, monkeypatch, method):
             raise KeyboardInterrupt  # what was transferred is forgotten
         return result
 
-    if method != "_send_queued" and not sockets.HAS_EPOLL:
+    if method != "_send_queued" and not hasattr(select, "epoll"):
         pytest.skip("only the link's thread receives")
     monkeypatch.setattr(sockets.SocketConnection, method, interrupted)
     main.append(backend_of(guest).runtime.caller())
@@ -209,7 +213,7 @@ def test_signal_handler_can_flush_while_its_thread_waits_for_the_owner(directory
         signal.raise_signal(signal.SIGUSR1)
         return original(connection, timeout_ms)
 
-    if not sockets.HAS_EPOLL:
+    if not hasattr(select, "epoll"):
         pytest.skip("only the link's thread receives")
     before = signal.signal(
         signal.SIGUSR1, lambda *_: offsets.append(other.send("t", b"handler").result().offset)

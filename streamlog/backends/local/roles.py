@@ -1,0 +1,52 @@
+"""The part that an opening of a shared directory takes in choosing the owner."""
+
+from __future__ import annotations
+
+import sys
+from enum import Enum, IntEnum
+
+
+class Priority(IntEnum):
+    """An owner hands the directory over to a process with a higher priority."""
+
+    COMMAND = 0
+    JOB = 1
+    PROGRAM = 2
+    SERVER = 3
+
+
+class Role(Enum):
+    """Why a process has opened the directory."""
+
+    PROGRAM = "program"
+    JOB = "job"
+    """A program that runs the brokers only while no other program can."""
+    COMMAND = "command"
+    """Like a job, but with the owner's options."""
+    SERVER = "server"
+    """It takes the directory over, and fails to open if another server has it."""
+    BENCHMARK = "benchmark"
+    """Like a server, but it fails to open if a program is the owner."""
+    GUEST = "guest"
+    """A test's guest, with the owner's options. It takes the directory from no one."""
+
+    @property
+    def is_program(self) -> bool:
+        return self in (Role.PROGRAM, Role.JOB)
+
+    @property
+    def must_own(self) -> bool:
+        return self in (Role.SERVER, Role.BENCHMARK)
+
+    def priority(self, is_owner: bool) -> Priority:
+        if self is Role.SERVER or (self is Role.BENCHMARK and is_owner):
+            return Priority.SERVER
+        if self is Role.COMMAND or (self is Role.GUEST and not is_owner):
+            return Priority.COMMAND
+        return Priority.JOB if self is Role.JOB or _is_uwsgi_master() else Priority.PROGRAM
+
+
+def _is_uwsgi_master() -> bool:
+    """Return whether this process may be forked without warning, which the threads of an owner would not survive."""
+    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
+    return worker_id is not None and worker_id() == 0

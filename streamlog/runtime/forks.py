@@ -1,0 +1,97 @@
+"""Hooks that run in a forked child, also if the fork was made in C.
+
+`os.fork` runs them at once. A fork in C, such as uWSGI's, bypasses Python's hooks. They then run at the child's
+first call of `notice`, which must precede every use of an inherited file, lock or socket.
+"""
+
+from __future__ import annotations
+
+import mmap
+import os
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+
+from streamlog._native import speedups
+
+MADV_WIPEONFORK: Final = 18
+"""Linux's advice to give a forked child zeros instead of a copy. Python has no name for it."""
+
+_in_child: Final[list[Callable[[], object]]] = []
+_unannounced: Final[list[Callable[[], object]]] = []
+_locks: Final[dict[int, Any]] = {}
+"""By pid, because the lock of another process may have been held at the fork."""
+
+
+class _PidFlag:
+    """A flag that is false in a forked child, for a system that cannot clear a page."""
+
+    _pid = 0
+
+    def __getitem__(self, index: int) -> bool:
+        return self._pid == os.getpid()
+
+    def __setitem__(self, index: int, value: int) -> None:
+        self._pid = os.getpid()
+
+
+def _new_flag() -> Any:
+    if sys.platform == "linux":
+        page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
+        try:
+            page.madvise(MADV_WIPEONFORK)
+            return page
+        except OSError:
+            page.close()
+    return _PidFlag()
+
+
+is_current: Final[Sequence[int]] = _new_flag()
+"""`is_current[0]` is false in a child whose hooks have not run. Hot paths test it before they call `notice`."""
+
+
+def in_child(hook: Callable[[], object]) -> None:
+    """Register a hook. Hooks run in the order of their registration."""
+    _in_child.append(hook)
+
+
+def if_unannounced(hook: Callable[[], object]) -> None:
+    """Register a hook that precedes the others if the parent could not prepare for the fork."""
+    _unannounced.append(hook)
+
+
+def notice() -> None:
+    """Run the hooks if this process was forked in C and has not run them yet."""
+    if not is_current[0]:
+        lock = _locks.setdefault(os.getpid(), threading.RLock())
+        if not lock._is_owned():  # otherwise a hook has called this function
+            with lock:
+                if not is_current[0]:
+                    _run([*_unannounced, *_in_child])
+
+
+def _after_fork() -> None:
+    lock = _locks[os.getpid()] = threading.RLock()
+    with lock:
+        _run(_in_child)
+
+
+def _run(hooks: list[Callable[[], object]]) -> None:
+    for hook in hooks:
+        try:
+            hook()
+        except Exception:  # as with Python's own hooks, the others must still run
+            sys.excepthook(*sys.exc_info())
+    _mark_current()
+
+
+def _mark_current() -> None:
+    flag: Any = is_current
+    flag[0] = 1
+    if speedups is not None:
+        speedups.fork_noticed()
+
+
+_mark_current()
+os.register_at_fork(after_in_child=_after_fork)

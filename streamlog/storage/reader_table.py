@@ -1,0 +1,210 @@
+"""LMDB's table of readers in `lock.mdb`, for a process that only reads a store.
+
+A writer does not reuse the pages of a commit that a slot of this table names. LMDB's own way to take a slot
+has two faults here. It locks a mutex for every snapshot, so a reader that is stopped at that moment blocks the
+writer. And it identifies a process by its pid, which two containers can share. A reader therefore opens the
+store without LMDB's locking. It keeps its slots until it closes, under an id that is larger than any pid.
+
+Invariants:
+ 1. A shared lock on byte 0 keeps other processes from initializing the table again, as in LMDB.
+ 2. The lock on the byte at the reader's id shows that its slots are not stale, as in LMDB.
+ 3. The mutex is held only to take a slot, and is never waited for without a time limit.
+
+Source: mdb.c of LMDB 0.9 (MDB_txninfo, MDB_reader, mdb_env_setup_locks, mdb_txn_renew0), lock format 1.
+Not implemented: systems other than 64-bit Linux, where readers use LMDB's locking.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import mmap
+import os
+import sys
+from collections.abc import Callable
+from functools import cache
+from struct import Struct
+from typing import Any, Final
+
+from streamlog.errors import ReadersFullError
+from streamlog.runtime import SystemRandom
+from streamlog.storage.filesystem import ENGINE_LOCK
+from streamlog.storage.statistics import PIDS_MAX
+from streamlog.storage.stopped_processes import wait_for_process
+
+IDLE: Final = (1 << 64) - 1
+"""The commit in a slot that no snapshot is using."""
+LINE_BYTES: Final = 64
+_HEADER: Final = Struct("=II").pack(0xBEEFC0DE, 0x10001)
+_FLOCK: Final = Struct("hhqqi4x")
+_OWNER_DIED: Final = 1 << 30
+"""A bit of a mutex's first word. The lower bits are the id of the thread that holds it."""
+
+
+@cache
+def is_supported() -> bool:
+    return sys.platform == "linux" and sys.maxsize > 1 << 32 and _mutex_bytes() in (40, 48)
+
+
+@cache
+def _libc() -> Any:
+    import ctypes
+
+    return ctypes.PyDLL(None)  # its calls keep the GIL, so the mutex is not held while waiting for it
+
+
+@cache
+def _mutex_bytes() -> int:
+    """Return the size of `pthread_mutex_t`, all of which its initialization clears, or 0 if that is unknown."""
+    try:
+        import ctypes
+
+        mutex = ctypes.create_string_buffer(b"\xff" * 128, 128)
+        _libc().pthread_mutex_init(mutex, None)
+    except (ImportError, OSError, AttributeError):
+        return 0
+    return len(mutex.raw.rstrip(b"\xff"))
+
+
+class ReaderTable:
+    """One process's view of the table of a store."""
+
+    def __init__(self, path: str, initialize: Callable[[Callable[[], object]], None]) -> None:
+        """Open the table. Raises OSError or StorageError.
+
+        `initialize` makes LMDB create the table, and calls its argument before LMDB closes it again.
+        """
+        self._path, self._pid = path, os.getpid()
+        self._file = open(os.path.join(path, ENGINE_LOCK), "r+b", buffering=0)  # noqa: SIM115
+        try:
+            if self._holder(0) is None:
+                initialize(self._share)
+            self._share()
+            self._map = mmap.mmap(self._file.fileno(), 0)
+            if self._map[: len(_HEADER)] != _HEADER:
+                raise OSError(errno.EINVAL, f"{ENGINE_LOCK} has an unknown format")
+            self._words, self._longs = memoryview(self._map).cast("I"), memoryview(self._map).cast("Q")
+            commit_at = len(_HEADER) + _mutex_bytes()
+            self._commit, self._count = commit_at // 8, commit_at // 4 + 2
+            self._first = -(-(commit_at + 12) // LINE_BYTES) + 1  # the writer's mutex has a line of its own
+            self.id = self._lock_id()
+        except BaseException:
+            self._file.close()
+            raise
+
+    def close(self) -> None:
+        """Free this process's slots. Idempotent. A forked child only closes its copy of the file."""
+        if self._file.closed:
+            return
+        if self._pid == os.getpid():
+            for slot in self._slots():
+                if self.holder_of(slot) == self.id:
+                    self._words[slot * 16 + 2] = 0
+            self._lock(fcntl.F_UNLCK, 0, 0)  # a forked child may share the open file
+        self._words = self._longs = self._map = None  # type: ignore[assignment]
+        self._file.close()
+
+    # -- slots -----------------------------------------------------------------------------------------------
+
+    def newest_commit(self) -> int:
+        """Return the id of the latest commit that is complete."""
+        return self._longs[self._commit]
+
+    def has_writer_died(self) -> bool:
+        """Return whether a process was killed during a write transaction, and no other has written since."""
+        return bool(self._words[(self._first - 1) * 16] & _OWNER_DIED)
+
+    def publish(self, slot: int, commit: int) -> None:
+        """Protect the pages of a commit and of all later ones, or none with `IDLE`."""
+        self._longs[slot * 8] = commit
+
+    def holder_of(self, slot: int) -> int:
+        return self._words[slot * 16 + 2]
+
+    def snapshots(self) -> list[tuple[int, int]]:
+        """Return the holder and the commit of each slot that is in use."""
+        found = [(self.holder_of(slot), self._longs[slot * 8]) for slot in self._slots()]
+        return [(holder, commit) for holder, commit in found if holder and commit != IDLE]
+
+    def take_slot(self) -> int:
+        """Return a new slot. Raises ReadersFullError, or StreamlogTimeoutError if a process is stopped."""
+        import ctypes
+
+        mutex = ctypes.byref(ctypes.c_char.from_buffer(self._map, len(_HEADER)))
+        taken: list[int] = []
+        wait_for_process(
+            lambda: self._try_to_take(self._free_slot(), mutex, taken),
+            self._path,
+            lambda: self._words[len(_HEADER) // 4] % _OWNER_DIED,
+        )
+        return taken[0]
+
+    def _slots(self) -> range:
+        return range(self._first, self._first + self._words[self._count])
+
+    def _free_slot(self) -> int:
+        slots = self._slots()
+        free = next((slot for slot in slots if not self.holder_of(slot)), slots.stop)
+        if (free + 1) * LINE_BYTES <= len(self._map):
+            return free
+        for slot in slots:
+            if self._is_stale(slot):
+                return slot
+        raise ReadersFullError(
+            f"all reader slots of {self._path} are in use; raise max_readers, or find the processes that hold "
+            "them",
+            path=self._path,
+        )
+
+    def _is_stale(self, slot: int) -> bool:
+        holder = self.holder_of(slot)
+        return holder != self.id and self._holder(holder) is None
+
+    def _try_to_take(self, slot: int, mutex: object, taken: list[int]) -> bool:
+        libc, words, holder, count = _libc(), self._words, slot * 16 + 2, slot - self._first + 1
+        unlock, code = libc.pthread_mutex_unlock, 0
+        try:
+            code = libc.pthread_mutex_trylock(mutex)
+            if code == errno.EOWNERDEAD:
+                code = libc.pthread_mutex_consistent(mutex)
+            is_new = count > words[self._count]
+            if code or not (is_new or not words[holder] or self._is_stale(slot)):
+                return False
+            self._longs[slot * 8] = IDLE
+            words[holder] = self.id
+            if is_new:
+                words[self._count] = count
+            taken += (slot,)
+            return True
+        finally:
+            if not code:
+                unlock(mutex)
+
+    # -- locks on bytes of the file --------------------------------------------------------------------------
+
+    def _share(self) -> None:
+        wait_for_process(lambda: self._lock(fcntl.F_RDLCK, 0), self._path, lambda: self._holder(0))
+
+    def _lock_id(self) -> int:
+        used = {self.holder_of(slot) for slot in self._slots()}
+        multiples = (1 << 31) // PIDS_MAX - 1
+        start = SystemRandom().randrange(multiples)
+        for index in range(multiples):
+            candidate = self._pid + PIDS_MAX * (1 + (start + index) % multiples)
+            if candidate not in used and self._lock(fcntl.F_WRLCK, candidate):
+                return candidate
+        raise OSError(errno.EAGAIN, f"too many readers have the pid {self._pid}")
+
+    def _lock(self, kind: int, start: int, length: int = 1) -> bool:
+        """Try to set a lock that belongs to this open file, so that LMDB's closing of another does not end it."""
+        try:
+            fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, start, length, 0))
+        except (BlockingIOError, PermissionError):
+            return False
+        return True
+
+    def _holder(self, byte: int) -> int | None:
+        """Return the pid of a process that locks a byte, 0 or less if it is unknown, or None if there is none."""
+        request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
+        kind, _, _, _, pid = _FLOCK.unpack(fcntl.fcntl(self._file, fcntl.F_OFD_GETLK, request))
+        return None if kind == fcntl.F_UNLCK else int(pid)

@@ -1,0 +1,104 @@
+"""A child that was forked in C behaves like one from `os.fork`, whatever it does first."""
+
+import os
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import ctypes, gc, os, signal, sys, time, warnings
+if sys.argv[2] == "pid":
+    import mmap
+    mmap.mmap = type("Page", (mmap.mmap,), {"madvise": lambda *_: os.close(-1)})  # as on other systems
+import streamlog
+from streamlog.backends.local.opening import close_all
+from streamlog.runtime import current_frames
+
+warnings.simplefilter("ignore")
+path, mode = sys.argv[1:]
+options = {"sync": "off", "shared": mode != "exclusive"}
+cluster = streamlog.open(path, **options)
+topic = cluster.create_topic("t", partitions=2)
+producer, transactional = cluster.producer(linger_ms=600_000), cluster.producer(transactional_id="id")
+producer.send("t", b"stored", partition=0).result()
+consumer = cluster.consumer_group("g", ["t"]).consumer(enable_auto_commit=False, heartbeat_interval_ms=10_000)
+while not consumer.poll(0.01):
+    pass
+batched = producer.send("t", b"batched", key=b"k")
+store, partition = cluster.state_store("s"), topic[0]
+
+def in_transaction():
+    with transactional.transaction():
+        transactional.send("t", b"never")
+
+CALLS = {
+    "send": lambda: producer.send("t", b"child", key=b"k").result(),
+    "send_many": lambda: producer.send_many("t", [(b"k", b"child")]).result(),
+    "send_columns": lambda: producer.send_columns("t", [b"child"]).result(),
+    "result": batched.result,
+    "flush": producer.flush,
+    "transaction": in_transaction,
+    "poll": lambda: consumer.poll(0),
+    "commit": consumer.commit,
+    "read": partition.read,
+    "topics": lambda: cluster.topics,
+    "open": lambda: streamlog.open(path, **options),
+    "open for reading": lambda: streamlog.open(path, mode="r").topics,
+    "store": lambda: store.get(b"k"),
+    "close the store": store.close,
+    "close the consumer": consumer.close,
+    "close the producer": producer.close,
+    "close": cluster.close,
+    "exit": close_all,
+}
+
+def outcome_of(call):
+    try:
+        call()
+        return "ok"
+    except streamlog.StreamlogError as error:
+        return type(error).__name__
+
+def wait_until_idle():
+    quiet = 0
+    while quiet < 3:
+        time.sleep(0.002)
+        names = [frame.f_code.co_name for frame in current_frames().values()]
+        quiet = quiet + 1 if len(names) - names.count("wait") == 1 else 0
+
+def in_child(fork, call):
+    heard, told = os.pipe()
+    wait_until_idle()
+    if (pid := fork()) == 0:
+        try:
+            signal.alarm(60)
+            os.write(told, f"{outcome_of(call)}, then {outcome_of(lambda: cluster.topics)}".encode())
+            gc.collect()
+        finally:
+            os._exit(0)
+    os.close(told)
+    os.waitpid(pid, 0)
+    return os.read(heard, 100).decode()
+
+acknowledged = 0
+for name, call in CALLS.items():
+    expected, found = in_child(os.fork, call), in_child(ctypes.PyDLL(None).fork, call)
+    assert expected and found == expected, (name, found, expected)
+    acknowledged += 2 * (name.startswith("send") and found.startswith("ok"))
+assert acknowledged == (0 if mode == "exclusive" else 6)
+consumer.commit()
+producer.flush()
+values = sorted(record.value for part in topic for record in part.read())
+assert values == [b"batched", *[b"child"] * acknowledged, b"stored"], values
+assert cluster.is_owner
+cluster.close()
+"""
+
+
+@pytest.mark.parametrize(
+    ("mode", "is_pure"), [("shared", ""), ("exclusive", ""), ("shared", "1"), ("pid", "")]
+)
+def test_fork_in_c_is_like_os_fork(tmp_path, mode, is_pure):
+    environment = {"STREAMLOG_PURE_PYTHON": is_pure, **os.environ}
+    subprocess.run([sys.executable, "-c", PROGRAM, tmp_path, mode], env=environment, check=True, timeout=240)

@@ -1,0 +1,115 @@
+"""Readers that keep their own slots in LMDB's table."""
+
+import os
+import signal
+import subprocess
+import sys
+
+import pytest
+
+from streamlog.errors import ReadersFullError, StreamlogTimeoutError
+from streamlog.storage import reader_table, stopped_processes
+from streamlog.storage.env import Environment
+
+pytestmark = pytest.mark.skipif(not reader_table.is_supported(), reason="readers use LMDB's locking here")
+
+INTERPRETER = """
+import ctypes, os, sys
+from streamlog.storage.env import Environment
+environment = Environment.open(sys.argv[1], read_only=sys.argv[2] == "r", sync="off", max_readers=4)
+
+def write(value):
+    transaction = environment.write()
+    for number in range(200):
+        transaction.put(b"%d" % number, value * 100)
+    transaction.commit()
+
+for line in sys.stdin:
+    print(eval(line), flush=True)
+"""
+IN_CONTAINER = ["unshare", "--user", "--map-current-user", "--pid", "--fork", "--kill-child"]
+
+
+@pytest.fixture
+def start(tmp_path):
+    """Return a function that starts a process on the store, and returns a function that evaluates code in it."""
+    Environment.open(tmp_path, max_readers=4).close()
+    processes = []
+
+    def start(mode, prefix=()):
+        command = [*prefix, sys.executable, "-c", INTERPRETER, tmp_path, mode]
+        process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        processes.append(process)
+
+        def evaluate(code):
+            print(code, file=process.stdin, flush=True)
+            return process.stdout.readline().strip()
+
+        evaluate.process = process
+        assert evaluate("1") == "1"
+        return evaluate
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.communicate()
+
+
+@pytest.mark.parametrize("prefix", [(), IN_CONTAINER], ids=["one namespace", "equal pids"])
+def test_snapshot_keeps_its_pages_while_others_come_and_go(start, prefix):
+    if prefix and subprocess.run([*prefix, "true"], capture_output=True).returncode:
+        pytest.skip("this user cannot create a pid namespace")
+    reader, writer = start("r", prefix), start("w", prefix)
+    assert not prefix or reader("os.getpid()") == writer("os.getpid()") == "1"
+    writer("write(b'a')")
+    reader("(snapshot := environment.snapshot())")
+    assert start("r", prefix)("environment.snapshot().close(), environment.close()") == "(None, True)"
+    writer("[write(b'b') for _ in range(20)], environment.close()")
+    successor = start("w", prefix)
+    assert successor("[write(b'c') for _ in range(20)] and environment.oldest_reader().pid") == reader(
+        "os.getpid()"
+    )
+    assert reader("{snapshot.get(b'%d' % number) for number in range(200)} == {b'a' * 100}") == "True"
+    reader("snapshot.close()")
+    assert successor("environment.oldest_reader()") == "None"
+
+
+def test_process_that_holds_the_mutex_blocks_no_slot_and_is_named(start, tmp_path, monkeypatch):
+    monkeypatch.setattr(stopped_processes, "WAIT_MS_MAX", 20)
+    environment = Environment.open(tmp_path, read_only=True, max_readers=4)
+    environment.snapshot().close()
+    stopped = start("r")
+    mutex = "ctypes.byref(ctypes.c_char.from_buffer(environment._engine._table._map, 8))"
+    assert stopped(f"ctypes.CDLL(None).pthread_mutex_lock({mutex})") == "0"
+    with (
+        environment.snapshot(),
+        pytest.raises(StreamlogTimeoutError, match=f"process {stopped.process.pid} "),
+    ):
+        environment.snapshot()
+    stopped.process.send_signal(signal.SIGKILL)
+    stopped.process.wait()
+    with environment.snapshot(), environment.snapshot():
+        assert environment.stats().reader_slots == 2
+    environment.close()
+
+
+def test_full_table_reuses_the_slots_of_dead_readers_only(start, tmp_path):
+    environment = Environment.open(tmp_path, read_only=True, max_readers=4)
+    other = start("r")
+    slots = os.path.getsize(tmp_path / "lock.mdb") // 64 - environment._engine._table._first
+    other(f"len(snapshots := [environment.snapshot() for _ in range({slots})])")
+    with pytest.raises(ReadersFullError):
+        environment.snapshot()
+    other.process.kill()
+    other.process.wait()
+    environment.snapshot().close()
+    environment.close()
+
+
+def test_slot_of_a_dropped_snapshot_is_used_again(tmp_path):
+    Environment.open(tmp_path).close()
+    environment = Environment.open(tmp_path, read_only=True)
+    for _ in range(2_000):
+        environment.snapshot()
+    assert environment.stats().reader_slots == 0
+    assert environment.close()
