@@ -69,6 +69,7 @@ nav:
       - Durability, fsync and backups: durability.md
       - Erasing data: erasing-data.md
       - Multiple processes: processes.md
+      - Deployment: deployment.md
       - asyncio: asyncio.md
       - Streams, windows and event time: streams.md
       - Operating streams applications: streams-operations.md

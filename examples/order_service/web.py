@@ -16,14 +16,9 @@ from contextlib import asynccontextmanager
 
 from fastapi import FastAPI
 from shop import Order, cluster
-
-from streamlog import Streams, col, sum_
+from totals import sales
 
 producer = cluster.producer(key_serializer="str", value_serializer="json")
-
-# A table has one row per order id, so an order that a client sends again is still counted once.
-sales = Streams(cluster, "sales")
-sales.table("orders", key="str", value=Order).group_by(col.product).aggregate("sold", sum_(col.quantity))
 
 
 @asynccontextmanager

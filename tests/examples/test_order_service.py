@@ -1,4 +1,4 @@
-"""examples/order_service gives the right totals under uvicorn and gunicorn while its processes are killed."""
+"""examples/order_service gives the right totals in each deployment while its processes are killed."""
 
 import json
 import os
@@ -18,24 +18,36 @@ import pytest
 import streamlog
 from tests.waiting import until
 
-pytestmark = pytest.mark.storm
-
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "order_service"
 SERVERS = {
     "uvicorn workers": "uvicorn web:app --workers 2 --fd {}",
     "uvicorn reload": "uvicorn web:app --reload --fd {}",
     "gunicorn preload": "gunicorn web:app -w 2 -k uvicorn.workers.UvicornWorker --preload -b fd://{}",
 }
+DEPLOYMENTS = {
+    "uwsgi": "uwsgi deploy/uwsgi.ini --http-socket fd://{}",
+    "uwsgi without hooks": "uwsgi --module wsgi:app --master --processes 2 --enable-threads --http-socket fd://{}",
+    "gevent": "gunicorn -c deploy/gunicorn.conf.py -b fd://{}",
+    "containers": "uvicorn web:app --fd {}",
+    "systemd": "uvicorn web:app --workers 2 --fd {}",
+}
+IN_CONTAINER = ["unshare", "--user", "--map-current-user", "--pid", "--fork", "--kill-child", "--mount-proc"]
 SECONDS = 120
 ORDERS = 120
 
 
 @contextmanager
-def running(folder, *arguments, **options):
-    """Run Python in its own process group, and kill the whole group afterwards."""
+def running(folder, command, prefix=(), **options):
+    """Run a program of this environment in its own process group, and kill the whole group afterwards."""
     environment = {**os.environ, "SHOP_DATA": str(folder / "data"), "HOME": str(folder)}
+    program, *arguments = command.split()
+    environment["VIRTUAL_ENV"] = sys.prefix
     process = subprocess.Popen(
-        [sys.executable, *arguments], cwd=folder, env=environment, start_new_session=True, **options
+        [*prefix, Path(sys.executable).with_name(program), *arguments],
+        cwd=folder,
+        env=environment,
+        start_new_session=True,
+        **options,
     )
     try:
         yield process
@@ -51,7 +63,7 @@ def request(port, method, path, body=None, attempts=5):
         try:
             connection.request(method, path, json.dumps(body), {"Content-Type": "application/json"})
             response = connection.getresponse()
-            return response.status, json.loads(response.read())
+            return response.status, json.loads(response.read()) if response.status < 500 else None
         except (ConnectionError, HTTPException):
             if not attempts:
                 raise
@@ -66,9 +78,32 @@ def committed(cluster, topic):
         return list(consumer)
 
 
-@pytest.mark.parametrize("server", SERVERS)
+def test_manual_shows_the_tested_files():
+    page = (EXAMPLE.parents[1] / "docs" / "deployment.md").read_text()
+    files = [file for file in (EXAMPLE / "deploy").iterdir() if file.is_file()]
+    assert len(files) == 4 and all(f"\n{file.read_text()}```" in page for file in files)
+
+
+@pytest.mark.systems
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="no systemd")
+def test_unit_file_is_valid(tmp_path):
+    unit = tmp_path / "billing.service"
+    unit.write_text((EXAMPLE / "deploy" / unit.name).read_text().replace("/opt/shop/venv", sys.prefix))
+    checked = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True)
+    assert checked.returncode == 0 and unit.name not in checked.stderr
+
+
+@pytest.mark.storm
+@pytest.mark.parametrize(
+    "server", [*SERVERS, *(pytest.param(name, marks=pytest.mark.systems) for name in DEPLOYMENTS)]
+)
 def test_totals_and_invoices_are_right_although_workers_are_killed(server, tmp_path):
     folder = shutil.copytree(EXAMPLE, tmp_path / "shop", ignore=shutil.ignore_patterns("shop-data", "__*"))
+    prefix = IN_CONTAINER if server == "containers" else []
+    if prefix and subprocess.run([*prefix, "true"], capture_output=True).returncode:
+        pytest.skip("this user cannot create a pid namespace")
+    if "uwsgi" in server or "gevent" in server:
+        pytest.importorskip("flask")
     generator = random.Random(7)
     orders = {
         str(number): {
@@ -80,24 +115,33 @@ def test_totals_and_invoices_are_right_although_workers_are_killed(server, tmp_p
     }
     with socket.create_server(("127.0.0.1", 0)) as listening, ExitStack() as stack:
         port, descriptor = listening.getsockname()[1], listening.fileno()
-        command = SERVERS[server].format(descriptor).split()
-        stack.enter_context(running(folder, "-m", *command, pass_fds=[descriptor]))
-        listening.close()  # so that requests fail immediately if the server exits
+        command = {**SERVERS, **DEPLOYMENTS}[server].format(descriptor)
+        web = stack.enter_context(running(folder, command, prefix, pass_fds=[descriptor]))
+        if not prefix:
+            listening.close()  # so that requests fail immediately if the server exits
+        if "web:app" not in command:
+            stack.enter_context(running(folder, "python totals.py"))
+            until(lambda: request(port, "GET", "/sold")[0] == 200, "the totals never started", seconds=10)
         assert request(port, "GET", "/sold") == (200, {})
         assert request(port, "PUT", "/orders/x", {"product": "tea", "quantity": 0, "card": ""})[0] == 422
-        billing = stack.enter_context(running(folder, "billing.py"))
+        billing = stack.enter_context(running(folder, "python billing.py", prefix))
 
         for number, (order_id, order) in enumerate(orders.items(), 1):
             assert request(port, "PUT", f"/orders/{order_id}", order)[0] == 202
-            if number % 40 == 20:
+            if number % 40 == 20 and prefix:
+                assert request(port, "GET", "/health")[1]["pid"] == 1
+                web.kill()
+                web = stack.enter_context(running(folder, command, prefix, pass_fds=[descriptor]))
+            elif number % 40 == 20:
                 workers = [request(port, "GET", "/health")[1] for _ in range(5)]
                 os.kill(max(workers, key=lambda worker: worker["is_owner"])["pid"], signal.SIGKILL)
                 if "reload" in server:  # it starts a new worker only when a file changes
                     with open(folder / "web.py", "a") as source:
                         source.write("\n")
             elif number % 40 == 0:
-                billing.kill()
-                billing = stack.enter_context(running(folder, "billing.py"))
+                billing.send_signal(signal.SIGTERM if server == "systemd" else signal.SIGKILL)
+                billing.wait(SECONDS)
+                billing = stack.enter_context(running(folder, "python billing.py", prefix))
         assert request(port, "PUT", "/orders/0", orders["0"])[0] == 202  # a client's retry
 
         sold = Counter()
