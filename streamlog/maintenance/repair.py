@@ -45,26 +45,28 @@ class RepairReport(msgspec.Struct, frozen=True):
 def repair(location: str) -> RepairReport:
     """Repair a directory if its journal is damaged. Raises ClusterLockedError, CorruptStoreError or StorageError."""
     with exclusively(location, "repair"):
-        found = inspect(location)
-        if not found.damage:
-            return RepairReport()
-        names = [name for name in filesystem.store_names(location) if name != METADATA]
-        names = [name for name in names if has_data(os.path.join(location, name))]
-        replays = {name: replay for name in names if (replay := _needed_replay(found, name))}
-        copies = _keep_copies(location, [JOURNAL_FILE, *(os.path.join(name, DATA_FILE) for name in replays)])
-        for name in names:
-            folder = os.path.join(location, name)
-            if name in replays:
-                apply_replay(folder, replays[name])
-            failed_syncs.write_again(os.path.join(folder, DATA_FILE))
-            failed_syncs.forget(folder)
-        remove_files(location, JOURNAL_FILE, failed_syncs.SYNC_FAILED)
-        filesystem.sync_directory(location)
-        remove_files(location, UNCLOSED_FILE)
-        filesystem.sync_directory(os.path.join(location, METADATA))
-        return RepairReport(
-            found.damage, [name for name in names if name not in replays], list(replays), copies
-        )
+        return _repair(location)
+
+
+def _repair(location: str) -> RepairReport:
+    found = inspect(location)
+    if not found.damage:
+        return RepairReport()
+    names = [name for name in filesystem.store_names(location) if name != METADATA]
+    names = [name for name in names if has_data(os.path.join(location, name))]
+    replays = {name: replay for name in names if (replay := _needed_replay(found, name))}
+    copies = _keep_copies(location, [JOURNAL_FILE, *(os.path.join(name, DATA_FILE) for name in replays)])
+    for name in names:
+        folder = os.path.join(location, name)
+        if name in replays:
+            apply_replay(folder, replays[name])
+        failed_syncs.write_again(os.path.join(folder, DATA_FILE))
+        failed_syncs.forget(folder)
+    remove_files(location, JOURNAL_FILE, failed_syncs.SYNC_FAILED)
+    filesystem.sync_directory(location)
+    remove_files(location, UNCLOSED_FILE)
+    filesystem.sync_directory(os.path.join(location, METADATA))
+    return RepairReport(found.damage, [name for name in names if name not in replays], list(replays), copies)
 
 
 def _needed_replay(found: Inspection, name: str) -> Replay | None:
@@ -100,14 +102,15 @@ def _keep_copies(location: str, files: list[str]) -> str:
     os.mkdir(folder, filesystem.DIRECTORY_MODE)
     try:
         for file in files:
-            if os.path.exists(os.path.join(location, file)):
-                copy = shutil.copy(
-                    os.path.join(location, file), os.path.join(folder, file.replace(os.sep, "."))
-                )
-                with open(copy, "rb") as copied:
-                    filesystem.sync_file(copied.fileno())
+            _copy_if_present(os.path.join(location, file), os.path.join(folder, file.replace(os.sep, ".")))
         filesystem.sync_new_directory(folder)
     except BaseException:
         shutil.rmtree(folder, ignore_errors=True)
         raise
     return folder
+
+
+def _copy_if_present(source: str, destination: str) -> None:
+    if os.path.exists(source):
+        with open(shutil.copy(source, destination), "rb") as copied:
+            filesystem.sync_file(copied.fileno())

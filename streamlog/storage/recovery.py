@@ -19,6 +19,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -144,7 +145,7 @@ def open_journal(location: str, sync: str, runtime: Runtime) -> Journal:
                     path=location,
                 )
             _write_journal_again(location)
-        if state.stores and all(_has_snapshot(location, store) for store in state.stores):
+        if state.stores and all(map(partial(_has_snapshot, location), state.stores)):
             if state.boot_id != filesystem.boot_id():
                 raise StorageError(f"{location} needs recovery; close it in all processes", path=location)
             state = _mark_clean(location, descriptor, state)  # a takeover: the stores are intact

@@ -65,8 +65,13 @@ def test_server_admits_commands_and_programs(cli, process, store) -> None:
         server.terminate()
         assert server.wait(60) == 0
         producer.send("logs", b"2").result()
-        cli("serve", "--port", "0").failed(3, "must be its owner")
-    assert stored(store, "logs") == [b"1", b"2"]
+        assert program.is_owner
+        restarted = process("serve", "--port", "0", "--json")
+        assert json.loads(restarted.stdout.readline())["bootstrap_servers"]
+        producer.send("logs", b"3").result()
+        assert not program.is_owner
+        assert b"must be its owner" in process("serve", "--port", "0").communicate(timeout=60)[1]
+    assert stored(store, "logs") == [b"1", b"2", b"3"]
 
 
 def test_select_updates_a_table_that_no_process_runs(cli, run_process, store) -> None:

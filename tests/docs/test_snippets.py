@@ -26,7 +26,7 @@ from streamlog.backends.local.opening import close_all
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
-LANGUAGES = {"python", "console", "text", "bash", "mermaid", ""}
+LANGUAGES = {"python", "console", "text", "bash", "mermaid", "ini", "toml", "yaml", ""}
 CONSOLE_SECONDS = 60
 
 FENCE = re.compile(r"^```(\S*)$")

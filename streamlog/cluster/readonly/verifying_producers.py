@@ -114,6 +114,10 @@ def _checkpoints(snapshot: log.Reader, log_id: int, end_offset: int) -> Iterator
             yield f"the producer checkpoint {kind.name} is past the log end offset", end_offset, covered
 
 
+def _headers_before(batches: Iterator[log.StoredHeader], end_offset: int) -> list[BatchHeader]:
+    return [batch.header for batch in batches if batch.header.base_offset < end_offset]
+
+
 def _fold(
     environment: Environment, log_id: int, end_offset: int, states: dict[int, ProducerState]
 ) -> Iterator[tuple[BatchHeader, int, bool | None]]:
@@ -127,7 +131,7 @@ def _fold(
         batches = []
         with environment.snapshot() as snapshot:
             stored = islice(log.iterate_headers(snapshot, log_id, offset), HEADERS_MAX)
-            headers = [each.header for each in stored if each.header.base_offset < end_offset]
+            headers = _headers_before(stored, end_offset)
             for header in headers:
                 before, is_abort = states.get(header.producer_id), None
                 if header.is_control and header.record_count:
