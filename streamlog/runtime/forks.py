@@ -10,6 +10,7 @@ import mmap
 import os
 import sys
 import threading
+import weakref
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
@@ -22,6 +23,9 @@ _in_child: Final[list[Callable[[], object]]] = []
 _unannounced: Final[list[Callable[[], object]]] = []
 _locks: Final[dict[int, Any]] = {}
 """By pid, because the lock of another process may have been held at the fork."""
+_forking_threads: Final[set[int]] = set()
+"""The threads for which Python has run the hooks that precede a fork. uWSGI can run only those that follow it."""
+_sockets: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
 class _PidFlag:
@@ -61,6 +65,27 @@ def if_unannounced(hook: Callable[[], object]) -> None:
     _unannounced.append(hook)
 
 
+def keep_from_children(sock: Any) -> None:
+    """Keep forked children from holding a socket's port or connection open."""
+    _sockets.add(sock)
+
+
+def disconnect_inherited(descriptor: int) -> None:
+    """Replace a child's copy of a socket with an unconnected one. The descriptor stays valid for its users."""
+    import _socket
+
+    if descriptor >= 0:
+        unconnected = _socket.socket(_socket.AF_UNIX)
+        os.dup2(unconnected.fileno(), descriptor, inheritable=False)
+        unconnected.close()
+
+
+def _disconnect_sockets() -> None:
+    for sock in list(_sockets):
+        disconnect_inherited(sock.fileno())
+    _sockets.clear()
+
+
 def notice() -> None:
     """Run the hooks if this process was forked in C and has not run them yet."""
     if not is_current[0]:
@@ -74,7 +99,7 @@ def notice() -> None:
 def _after_fork() -> None:
     lock = _locks[os.getpid()] = threading.RLock()
     with lock:
-        _run(_in_child)
+        _run(_in_child if threading.get_ident() in _forking_threads else [*_unannounced, *_in_child])
 
 
 def _run(hooks: list[Callable[[], object]]) -> None:
@@ -94,4 +119,10 @@ def _mark_current() -> None:
 
 
 _mark_current()
-os.register_at_fork(after_in_child=_after_fork)
+in_child(_forking_threads.clear)
+in_child(_disconnect_sockets)
+os.register_at_fork(
+    before=lambda: _forking_threads.add(threading.get_ident()),
+    after_in_parent=lambda: _forking_threads.discard(threading.get_ident()),
+    after_in_child=_after_fork,
+)

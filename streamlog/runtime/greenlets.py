@@ -41,13 +41,22 @@ def from_select(name: str) -> Any:
 class ThreadKind:
     """The kind of threads that the process had when a cluster was opened."""
 
-    __slots__ = ("_lock_type",)
+    __slots__ = ("_lock_type", "_are_greenlets")
 
     def __init__(self) -> None:
-        self._lock_type = threading.Lock
+        self._lock_type, self._are_greenlets = threading.Lock, are_threads()
+        self.check()
 
     def check(self) -> None:
-        """Raise IllegalStateError if threads have since been replaced with greenlets."""
+        """Raise IllegalStateError if the caller's thread is of another kind."""
+        if (
+            self._are_greenlets
+            and type(sys.modules["greenlet"].getcurrent()).__module__ == "gevent.threadpool"
+        ):
+            raise IllegalStateError(
+                "streamlog cannot be used in gevent's thread pool, where its background greenlets would not run; "
+                "call it from an ordinary greenlet"
+            )
         if threading.Lock is not self._lock_type and are_threads():
             raise IllegalStateError(
                 "gevent's monkey patches were applied after this cluster was opened, and its threads cannot "

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError, ListenerError, UnsupportedOperationError
-from streamlog.runtime import ThreadTask, new_lock
+from streamlog.runtime import ThreadTask, forks, new_lock
 
 if TYPE_CHECKING:
     from socket import socket
@@ -146,7 +146,9 @@ def _bound(host: str, port: int, feature: str) -> socket:
             allowed="0 to 65535",
         )
     try:
-        return socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+        bound = socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET)
+        forks.keep_from_children(bound)
+        return bound
     except OSError as error:
         reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error
         raise ListenerError(

@@ -51,7 +51,7 @@ from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage.durable_snapshots import DurableSnapshots
 from streamlog.storage.filesystem import DATA_FILE as DATA_FILE
 from streamlog.storage.lmdb_errors import are_spare_pages, forked, inherited, named
-from streamlog.storage.lock_file import allocate_lock_file, wait_for_initialization
+from streamlog.storage.lock_file import LockFileClaim, allocate_lock_file, wait_for_initialization
 from streamlog.storage.statistics import (
     EnvironmentStats,
     OldReader,
@@ -222,6 +222,7 @@ class Environment:
         "_begin_write",
         "_bytes_max",
         "_calls",
+        "_claim",
         "_close_token",
         "_engine",
         "_forked",
@@ -259,6 +260,7 @@ class Environment:
         self.disk_bytes_max = disk_bytes_max
         self.closing = self.closed = self._forked = False
         self._engine = engine
+        self._claim: LockFileClaim | None = None
         self.journal: Journal | None = None
         """The directory's journal, if this store's commits are ordered with those of the others."""
         self.journaled: JournaledStore | None = None
@@ -348,6 +350,7 @@ class Environment:
             path, partial(_open_engine, path, candidates, engine_sync, read_only, max_readers), read_only
         )
         try:
+            claim = LockFileClaim(path) if filesystem.is_store_name(os.path.basename(path)) else None
             _check_complete(path, engine)
             # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
             bytes_max = map_bytes if disk_bytes_max is None else disk_bytes_max
@@ -364,7 +367,7 @@ class Environment:
             environment = cls(path, engine, sync, read_only, disk_bytes_max, bytes_max, is_new)
             if is_new and sync != "off":
                 environment.sync()
-            environment.journal = journal
+            environment.journal, environment._claim = journal, claim
             if journal is not None and is_journaled:
                 environment.journaled = journal.attach(engine, os.path.join(path, DATA_FILE))
             return environment
@@ -624,7 +627,7 @@ class Environment:
         except BaseException:
             self._close_token.append(None)  # interrupted, so let the next call finish the work
             raise
-        self.closed = True
+        self.closed, self._claim = True, None
 
     def _live_engine(self) -> lmdb.Environment:
         if self.closing or self._forked:
@@ -858,7 +861,7 @@ def _mark_forked() -> None:
     """
     environments = list(_environments.values())
     for environment in environments:
-        environment._forked = True
+        environment._forked, environment._claim = True, None
         if environment.journaled is not None:
             environment.journaled.pins.clear()
         environment._begin = environment._begin_write = environment._refuse

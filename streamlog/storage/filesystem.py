@@ -100,11 +100,11 @@ def can_register_reader(path: AnyPath) -> bool:
 
 def store_names(location: AnyPath) -> list[str]:
     """Return the names of a cluster directory's store folders."""
-    return sorted(
-        name
-        for name in os.listdir(location)
-        if name == METADATA or (name.startswith(BROKER_PREFIX) and name[len(BROKER_PREFIX) :].isdecimal())
-    )
+    return sorted(filter(is_store_name, os.listdir(location)))
+
+
+def is_store_name(name: str) -> bool:
+    return name == METADATA or (name.startswith(BROKER_PREFIX) and name[len(BROKER_PREFIX) :].isdecimal())
 
 
 def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:

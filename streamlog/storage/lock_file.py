@@ -8,10 +8,13 @@ from __future__ import annotations
 import errno
 import fcntl
 import os
+import sys
 from collections.abc import Callable
 from contextlib import suppress
+from struct import Struct
 from typing import Final
 
+from streamlog.errors import StorageError
 from streamlog.storage import filesystem
 from streamlog.storage.ownership import lock_holder
 from streamlog.storage.stopped_processes import wait_for_process
@@ -19,6 +22,54 @@ from streamlog.storage.stopped_processes import wait_for_process
 LOCK_SLOT_BYTES: Final = 64
 LOCK_BYTES_MIN: Final = 4096
 """The part of the file that holds its header and the first 62 readers."""
+BYTE_LOCK: Final = Struct("hhqqi4x")
+"""`struct flock` on 64-bit Linux."""
+_CLAIM_BYTES: Final = 1 << 32
+
+
+class LockFileClaim:
+    """A sign to other processes of which lock file this one uses for a store.
+
+    If the file is deleted while it is in use, the next process creates a second one. The two then protect nothing
+    from each other. The sign is a shared lock on one byte of the store's folder. The data file's inode selects a
+    range, and the lock file's inode selects the byte. Only 64-bit Linux is supported.
+    """
+
+    _descriptor = -1
+
+    def __init__(self, path: str) -> None:
+        """Raises StorageError if another process uses the same data file with another lock file."""
+        if sys.platform == "linux" and sys.maxsize > _CLAIM_BYTES and self._finds_other_claim(path):
+            self.release()
+            raise StorageError(
+                f"{os.path.join(path, filesystem.ENGINE_LOCK)} was deleted or replaced while another process was "
+                "using it; close the directory in every process and open it again",
+                path=path,
+            )
+
+    def _finds_other_claim(self, path: str) -> bool:
+        """Make this process's claim, and return whether there is one for another lock file."""
+        try:
+            start = os.stat(os.path.join(path, filesystem.DATA_FILE)).st_ino % (1 << 30) * _CLAIM_BYTES
+            own = start + 1 + os.stat(os.path.join(path, filesystem.ENGINE_LOCK)).st_ino % (_CLAIM_BYTES - 2)
+            self._descriptor = os.open(path, os.O_RDONLY)
+            self._request(fcntl.F_OFD_SETLK, fcntl.F_RDLCK, own, own + 1)
+            below = self._request(fcntl.F_OFD_GETLK, fcntl.F_WRLCK, start, own)
+            above = self._request(fcntl.F_OFD_GETLK, fcntl.F_WRLCK, own + 1, start + _CLAIM_BYTES)
+        except OSError:
+            return False  # a read-only store may have no lock file, and a file system no such locks
+        return {below, above} != {fcntl.F_UNLCK}
+
+    def _request(self, command: int, kind: int, start: int, end: int) -> int:
+        request = BYTE_LOCK.pack(kind, os.SEEK_SET, start, end - start, 0)
+        return int(BYTE_LOCK.unpack(fcntl.fcntl(self._descriptor, command, request))[0])
+
+    def release(self) -> None:
+        descriptor, self._descriptor = self._descriptor, -1
+        if descriptor >= 0:
+            os.close(descriptor)
+
+    __del__ = release
 
 
 def allocate_lock_file(

@@ -57,15 +57,16 @@ def give_away(directory: str) -> None:
     with suppress(OSError):  # the directory may be read-only or gone, and a container may lack the capability
         wanted = os.stat(directory)
         is_given = user_id == 0 != wanted.st_uid
+        owners = (0, wanted.st_uid) if is_given else (user_id,)
         for _, folders, files, parent in os.fwalk(directory) if is_given or group_id is not None else ():
             for name in (*folders, *files):
                 with suppress(FileNotFoundError):
                     found = os.stat(name, dir_fd=parent, follow_symlinks=False)
-                    if found.st_uid != user_id or name == LOST_AND_FOUND:
+                    if found.st_uid not in owners or name == LOST_AND_FOUND:
                         continue
                     if name not in folders and found.st_nlink != 1:
                         continue
-                    if is_given:
+                    if is_given and found.st_uid == 0:
                         os.chown(name, wanted.st_uid, wanted.st_gid, dir_fd=parent, follow_symlinks=False)
                     if group_id is not None and not stat.S_ISLNK(found.st_mode):
                         _open_to_group(name, found, group_id, parent)

@@ -29,6 +29,7 @@ from typing import Any, Final
 from streamlog.errors import ReadersFullError
 from streamlog.runtime import SystemRandom
 from streamlog.storage.filesystem import ENGINE_LOCK
+from streamlog.storage.lock_file import BYTE_LOCK
 from streamlog.storage.statistics import PIDS_MAX
 from streamlog.storage.stopped_processes import wait_for_process
 
@@ -36,7 +37,6 @@ IDLE: Final = (1 << 64) - 1
 """The commit in a slot that no snapshot is using."""
 LINE_BYTES: Final = 64
 _HEADER: Final = Struct("=II").pack(0xBEEFC0DE, 0x10001)
-_FLOCK: Final = Struct("hhqqi4x")
 _OWNER_DIED: Final = 1 << 30
 """A bit of a mutex's first word. The lower bits are the id of the thread that holds it."""
 
@@ -198,13 +198,13 @@ class ReaderTable:
     def _lock(self, kind: int, start: int, length: int = 1) -> bool:
         """Try to set a lock that belongs to this open file, so that LMDB's closing of another does not end it."""
         try:
-            fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, _FLOCK.pack(kind, os.SEEK_SET, start, length, 0))
+            fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, BYTE_LOCK.pack(kind, os.SEEK_SET, start, length, 0))
         except (BlockingIOError, PermissionError):
             return False
         return True
 
     def _holder(self, byte: int) -> int | None:
         """Return the pid of a process that locks a byte, 0 or less if it is unknown, or None if there is none."""
-        request = _FLOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
-        kind, _, _, _, pid = _FLOCK.unpack(fcntl.fcntl(self._file, fcntl.F_OFD_GETLK, request))
+        request = BYTE_LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
+        kind, _, _, _, pid = BYTE_LOCK.unpack(fcntl.fcntl(self._file, fcntl.F_OFD_GETLK, request))
         return None if kind == fcntl.F_UNLCK else int(pid)

@@ -183,6 +183,7 @@ ROWS: dict[str, tuple[object, object, object, object, tuple[object, ...]]] = {
     "cluster.flush_ms": (500, 1, 1, None, (0, INT32)),
     "cluster.inbox_requests_max": (10_000, 1, 1, None, (0, INT32)),
     "cluster.allow_network_fs": (False, True, True, 1, ("x",)),
+    "cluster.unix_group": (None, "shop", "shop", 5, ("",)),
 }
 EACH = [pytest.param(*name.split("."), *row, id=name) for name, row in ROWS.items()]
 EACH_OPTION = [

@@ -102,3 +102,26 @@ cluster.close()
 def test_fork_in_c_is_like_os_fork(tmp_path, mode, is_pure):
     environment = {"STREAMLOG_PURE_PYTHON": is_pure, **os.environ}
     subprocess.run([sys.executable, "-c", PROGRAM, tmp_path, mode], env=environment, check=True, timeout=240)
+
+
+@pytest.mark.parametrize("start", ["cluster.listen", "cluster.schemas.listen"])
+def test_child_does_not_keep_a_port(tmp_path, start):
+    program = f"""
+import os, re, sys, streamlog
+cluster = streamlog.open(sys.argv[1], shared=True)
+server = {start}(port=0)
+port = int(re.search(r":(\\d+)", getattr(server, "url", None) or server.bootstrap_servers)[1])
+(forked, has_forked), (ended, has_ended) = os.pipe(), os.pipe()
+if os.fork() == 0:
+    os.close(has_ended), os.close(has_forked), os.read(ended, 1), os._exit(0)
+os.close(has_forked), os.read(forked, 1)
+server.close()
+{start}(port=port).close()
+"""
+    subprocess.run([sys.executable, "-W", "ignore", "-c", program, tmp_path], check=True, timeout=60)
+
+
+def test_fork_that_runs_only_the_hooks_of_the_child(tmp_path):
+    fork = "lambda: ctypes.PyDLL(None).fork() or (ctypes.pythonapi.PyOS_AfterFork_Child(), 0)[1]"
+    program = PROGRAM.replace("ctypes.PyDLL(None).fork", fork)
+    subprocess.run([sys.executable, "-c", program, tmp_path, "shared"], check=True, timeout=240)

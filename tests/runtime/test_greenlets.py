@@ -64,3 +64,14 @@ def test_patching_an_open_cluster_is_an_error(tmp_path, shared, call):
     before = "cluster.create_topic('t'); producer = cluster.producer()\n"
     done = run(tmp_path, IMPORT, OPEN.replace("True", str(shared)), before, PATCH.format(""), call)
     assert "IllegalStateError: gevent's monkey patches were applied after" in done.stderr
+
+
+@pytest.mark.parametrize(
+    "call", ["streamlog.open(sys.argv[1] + '/new', shared=True)", "producer.send('t', b'x')"]
+)
+def test_call_from_the_thread_pool_is_an_error(tmp_path, call):
+    before = "cluster.create_topic('t'); producer = cluster.producer(linger_ms=50); import gevent\n"
+    done = run(
+        tmp_path, PATCH.format(""), IMPORT, OPEN, before, f"gevent.get_hub().threadpool.apply(lambda: {call})"
+    )
+    assert "IllegalStateError: streamlog cannot be used in gevent's thread pool" in done.stderr

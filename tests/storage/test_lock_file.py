@@ -2,9 +2,12 @@
 
 import errno
 import os
+import subprocess
+import sys
 
 import pytest
 
+import streamlog
 from streamlog.errors import DiskFullError
 from streamlog.storage.env import Environment
 
@@ -31,3 +34,17 @@ def test_disk_without_a_block_raises(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "posix_fallocate", full)
     with pytest.raises(DiskFullError, match=r"lock\.mdb"):
         Environment.open(tmp_path)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="the check needs Linux")
+@pytest.mark.parametrize("options", ["shared=True", "mode='r'"])
+def test_deleted_lock_file_keeps_new_processes_out_until_the_others_have_closed(tmp_path, options):
+    def open_elsewhere():
+        program = f"import sys, streamlog; streamlog.open(sys.argv[1], {options}).topic('t')[0].read()"
+        return subprocess.run([sys.executable, "-c", program, tmp_path], capture_output=True, timeout=60)
+
+    with streamlog.open(tmp_path, shared=True) as cluster:
+        cluster.create_topic("t", partitions=2)
+        (tmp_path / "broker-0" / "lock.mdb").unlink()
+        assert b"lock.mdb was deleted or replaced" in open_elsewhere().stderr
+    assert open_elsewhere().returncode == 0

@@ -80,3 +80,14 @@ def test_members_of_a_group_share_a_directory_and_take_it_over():
                 assert outsider.stdout.readline() == "ReadOnlyError\n"
                 first.kill()
                 assert second.communicate("\n")[0] == "2\n"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change another user's files")
+def test_root_gives_a_group_the_files_of_the_owner(tmp_path):
+    path = tmp_path / "data"
+    streamlog.open(path).close()
+    for entry in [path, *path.rglob("*")]:
+        os.chown(entry, 1001, 1001)
+    streamlog.open(path, unix_group=str(GROUP)).close()
+    assert modes(path) == {0o060, 0o070}
+    assert {(entry.stat().st_uid, entry.stat().st_gid) for entry in path.rglob("*")} == {(1001, GROUP)}

@@ -119,6 +119,7 @@ class Guest(GuestReader):
                 self.link.close,
                 self.watches.wake_all,
                 self.presence.close,
+                self.directory.close,
             ]
         )
 

@@ -373,9 +373,7 @@ def _address(location: str) -> Iterator[str]:
 def _close_inherited(inherited: _socket.socket) -> None:
     """Let go of the parent's socket. Under gevent, the descriptor stays valid; see `_watched_by_gevent`."""
     if greenlets.are_threads() and inherited.fileno() >= 0:
-        unconnected = _socket.socket(_socket.AF_UNIX)
-        os.dup2(unconnected.fileno(), inherited.fileno(), inheritable=False)
-        unconnected.close()
+        forks.disconnect_inherited(inherited.fileno())
         inherited.detach()
     inherited.close()
 

@@ -11,7 +11,7 @@ import socket
 from selectors import EVENT_READ
 from typing import TYPE_CHECKING, Final
 
-from streamlog.runtime import WARNING, Logger
+from streamlog.runtime import WARNING, Logger, forks
 from streamlog.wire.server.connection import MAPPED, Connection
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ class Endpoint:
         self.host = host
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._socket = socket.socket(family, socket.SOCK_STREAM)
+        forks.keep_from_children(self._socket)
         try:
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             self._socket.bind((host, port))
@@ -117,6 +118,7 @@ class Endpoint:
             except OSError:
                 sock.close()  # the client has already disconnected
                 continue
+            forks.keep_from_children(sock)
             connection = Connection(self, sock, address[0].removeprefix(MAPPED))
             self.connections[connection] = None
             security.expect(connection)

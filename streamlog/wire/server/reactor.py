@@ -22,7 +22,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, Final
 
-from streamlog.runtime import ERROR, Logger
+from streamlog.runtime import ERROR, Logger, greenlets
 
 if TYPE_CHECKING:
     from streamlog.runtime import Runtime
@@ -129,6 +129,7 @@ class Reactor:
         self._is_asleep = True
         timeout = 0.0 if has_more or self._calls else self._select_timeout()
         events = self._selector.select(timeout)
+        greenlets.stop_if_inherited()
         self._is_asleep = False
         for key, mask in events:
             self._call(key.data, mask)

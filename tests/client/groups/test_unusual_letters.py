@@ -188,7 +188,12 @@ def test_record_that_always_outlasts_the_poll_interval_ends_the_run():
 @pytest.mark.parametrize("way", ["run", "process", "aio run"])
 def test_static_workers_do_not_fence_each_other(cluster, way):
     send(cluster, 2)
-    assert run(way, cluster, lambda record: None, workers=2, group_instance_id="host").records == 4
+    assert (
+        run(
+            way, cluster, lambda record: None, workers=2, group_instance_id="host", session_timeout_ms=6_000
+        ).records
+        == 4
+    )
 
 
 def test_asyncio_run_is_stopped_through_another_handle(cluster):
