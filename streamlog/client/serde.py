@@ -39,9 +39,9 @@ from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, ove
 
 import msgspec
 
-from streamlog.client.foreign_types import decode_hook, encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
+from streamlog.values.foreign_types import decode_hook, encode_hook, is_pydantic, pydantic_adapter
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import HasSchemas

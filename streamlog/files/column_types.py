@@ -39,8 +39,8 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.files.date_cells import parse_date, parse_time, parse_timestamp
 from streamlog.files.number_cells import parse_number
+from streamlog.values.times import parse_date, parse_time, parse_timestamp
 
 HEADER: Final = "streamlog.column-types"
 """The name of the record header."""

@@ -34,8 +34,8 @@ from streamlog.files.column_types import (
     converter,
 )
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
-from streamlog.files.date_cells import parse_date, parse_time, parse_timestamp
 from streamlog.files.number_cells import is_identifier, parse_number
+from streamlog.values.times import parse_date, parse_time, parse_timestamp
 
 _SAMPLE_CELLS: Final = 30
 _DECIMAL_DIGITS_MAX: Final = 38

@@ -151,16 +151,11 @@ def _headers(given: Any) -> tuple[tuple[str, bytes | None], ...]:
 
 
 def time_ms(text: str) -> int | None:
-    """Convert an ISO 8601 time (local by default) to ms since the epoch. Return None if it is invalid."""
-    from datetime import datetime
+    """Convert a time, which is local by default, to ms since the epoch. Return None if it is invalid."""
+    from streamlog.values.times import epoch_ms, timestamp_of
 
-    if not re.match(r"\d{4}-\d\d-\d\d", text):
-        return None
-    # Python 3.10 accepts only three or six fractional digits.
-    text = re.sub(r"\.(\d+)", lambda found: f".{found[1]:0<6.6}", text)
     try:
-        parsed = datetime.fromisoformat(text[:-1] + "+00:00" if text.endswith(("Z", "z")) else text)
-    except ValueError:
+        milliseconds = -1 if text.isdecimal() else epoch_ms(timestamp_of(text), is_local=True)
+    except (ValueError, OverflowError, OSError):
         return None
-    milliseconds = int(parsed.timestamp() * 1000)
     return milliseconds if milliseconds >= 0 else None

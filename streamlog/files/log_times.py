@@ -17,6 +17,8 @@ from collections.abc import Iterable
 from datetime import date, datetime, timedelta
 from typing import Final
 
+from streamlog.values.times import common_timestamp
+
 _MONTH_NAMES: Final = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _ZONE_HOURS: Final = {
     "Z": 0, "UTC": 0, "GMT": 0, "WET": 0, "WEST": 1, "CET": 1, "CEST": 2, "EET": 2, "EEST": 3, "MSK": 3,
@@ -70,7 +72,6 @@ TIMESTAMP: Final = re.compile(
 """Matches a date with a time of day."""
 _EPOCH: Final = re.compile(r"(1\d{9})(?:\.?(\d{1,9}))?", re.ASCII)
 _NUMERIC_DATE: Final = re.compile(r"(\d\d?)([-/.])(\d\d?)[-/.](\d{4}|\d\d)(?!\d)", re.ASCII)
-_ISO_LENGTHS: Final = (19, 23, 26)
 _LEAP_YEARS_APART_MAX: Final = 8
 _FIRST_SHORT_YEAR: Final = 1969
 """The earliest year that two digits can mean, as in POSIX."""
@@ -87,13 +88,8 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
         today: The day on which the line was read. A date without a year is its latest occurrence up to the
             following day, which allows for time zones ahead of UTC.
     """
-    if len(text) in _ISO_LENGTHS and text[4] == text[7] == "-" and text[13] == text[16] == ":":
-        try:
-            value = datetime.fromisoformat(text.replace(",", "."))
-            if value.tzinfo is None:
-                return value
-        except ValueError:
-            pass
+    if (common := common_timestamp(text.replace(",", "."))) is not None:
+        return common.replace(tzinfo=None) if common.tzinfo else common
     for shape in (*_SHAPES, *_OTHER_SHAPES):
         if found := shape.fullmatch(text):
             try:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import may_be_registered
 from streamlog.schemas.registry import registry_of
-from streamlog.schemas.shapes import Convert, TypeShape, conversion, decode_exactly, from_json, to_json
 from streamlog.schemas.tables import TopicSchema
+from streamlog.values.shapes import Convert, TypeShape, conversion, decode_exactly, from_json, to_json
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -8,7 +8,7 @@ from typing import Any, Final
 from streamlog.schemas.formats.avro_names import NAME
 from streamlog.schemas.formats.parsed import dumped
 from streamlog.schemas.formats.parsing import parse, require_format
-from streamlog.schemas.shapes import Field, Misfit, TypeShape
+from streamlog.values.shapes import Field, Misfit, TypeShape
 
 RECORD_NAME: Final = "Row"
 _AVRO: Final[dict[str, Any]] = {

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal, NamedTuple, get_type_hints
 
 import msgspec
 
-from streamlog.client.foreign_types import is_pydantic
-from streamlog.schemas.shapes import unexpected
+from streamlog.values.foreign_types import is_pydantic
+from streamlog.values.shapes import unexpected
 
 NO_DEFAULT: Final = msgspec.NODEFAULT
 

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from streamlog.client import serde
-from streamlog.client.foreign_types import is_pydantic, pydantic_adapter
 from streamlog.client.schema_registry import References, RegisteredSchema, SchemaReference
 from streamlog.schemas import classes
 from streamlog.schemas.arguments import Candidate, candidate_of
@@ -19,7 +18,8 @@ from streamlog.schemas.decoding import Writer
 from streamlog.schemas.formats.parsed import Codec, Parsed
 from streamlog.schemas.formats.parsing import parse, parse_new, require_format
 from streamlog.schemas.instances import fields_of_class, fields_of_instance, has_fields
-from streamlog.schemas.shapes import Convert, Misfit, unexpected
+from streamlog.values.foreign_types import is_pydantic, pydantic_adapter
+from streamlog.values.shapes import Convert, Misfit, unexpected
 
 if TYPE_CHECKING:
     from streamlog.schemas.registry import Registry

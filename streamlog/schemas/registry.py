@@ -18,7 +18,7 @@ from streamlog.schemas.arguments import dependencies_of
 from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_registered
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
-from streamlog.schemas.shapes import Misfit, decode_exactly, to_json
+from streamlog.values.shapes import Misfit, decode_exactly, to_json
 
 _headers: Final = attrgetter("headers")
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.schemas.decoding import Group
 from streamlog.schemas.registry import Registry
-from streamlog.schemas.shapes import Field, TypeShape, either, widened
+from streamlog.values.shapes import Field, TypeShape, either, widened
 
 
 class TopicSchema:

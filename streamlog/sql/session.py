@@ -15,7 +15,6 @@ from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
 from streamlog.sql.functions.registry import register
-from streamlog.sql.functions.timestamps import in_utc
 from streamlog.sql.functions.types import type_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
@@ -26,6 +25,7 @@ from streamlog.sql.pull.prepared import PreparedQueries
 from streamlog.sql.statements import alter, assertions, definitions, inserts, queries, show, type_aliases
 from streamlog.sql.statements.scripts import Scripts
 from streamlog.sql.typedefs import Parameters
+from streamlog.values.times import in_utc
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

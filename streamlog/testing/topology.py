@@ -11,7 +11,8 @@ import msgspec
 from streamlog.backends.local.opening import open_cluster
 from streamlog.config.durations import duration_ms
 from streamlog.record import Record, TopicPartition
-from streamlog.streams.rows.formats import written_format, written_key
+from streamlog.streams.rows.formats import written_format
+from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from typing_extensions import Self

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from datetime import datetime, timedelta, timezone
+from datetime import timedelta
 from functools import lru_cache
 from typing import Final
 
 from streamlog.errors import ConfigError
+from streamlog.values.times import EPOCH, epoch_ms, timestamp_of
 
 DASH: Final = "\N{EN DASH}"
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
 DAY_MS: Final = 86_400_000
 _INVISIBLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 """Control characters, lone surrogates, and the marks that reverse the direction of the text after them."""
@@ -97,13 +97,12 @@ def parse_time(text: str) -> int:
     if text.isascii() and text.isdecimal() and len(text) <= 18:
         return int(text)
     try:
-        parsed = datetime.fromisoformat(text.replace("Z", "+00:00"))
+        parsed = timestamp_of(text)
     except ValueError:
         raise ConfigError(
             f"invalid time {text[:50]!r}: expected a UTC time such as 2026-01-05 10:00, or milliseconds since 1970"
         ) from None
-    elapsed = (parsed if parsed.tzinfo else parsed.replace(tzinfo=timezone.utc)) - EPOCH
-    return max(0, elapsed // timedelta(milliseconds=1))
+    return max(0, epoch_ms(parsed))
 
 
 def visible(text: str, characters_max: int = 200) -> str:

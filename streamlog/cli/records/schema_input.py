@@ -123,7 +123,7 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
 def _typed_cells(row: dict[str, Any], specs: dict[str, str], strings: set[str], exact: set[str]) -> bytes:
     """Convert the cells of a CSV row to their inferred types, unless the schema wants their text or digits."""
     from streamlog.files.column_types import converter
-    from streamlog.schemas.shapes import to_json
+    from streamlog.values.shapes import to_json
 
     for name in (row.keys() & specs.keys()) - strings:
         row[name] = converter(specs[name].replace("double", "decimal") if name in exact else specs[name])(

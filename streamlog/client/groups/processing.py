@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.client.foreign_types import is_pydantic
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.handling import GroupRun
@@ -52,6 +51,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import NO_OFFSET, NO_TIMESTAMP, Record
+from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend

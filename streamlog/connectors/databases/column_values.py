@@ -1,8 +1,8 @@
 """Convert JSON values and typed CSV cells to the types of database columns.
 
 Invariant: a value is either stored unchanged or rejected. The check is needed because databases silently
-round a value such as 1.5 in an integer column. There are three exceptions: single-precision columns and
-timestamp columns round to their declared precision, and a float such as 0.30000000000000004 counts as 0.3 in
+round a value such as 1.5 in an integer column. There are three exceptions: single-precision columns round,
+times lose the digits beyond their column's precision, and a float such as 0.30000000000000004 counts as 0.3 in
 a column with a fixed scale.
 
 The `postgres` and `query` sources encode values so that they can be written back to the same columns: bytes
@@ -14,46 +14,35 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import date, datetime, time, timezone
+from datetime import date, datetime, time
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from math import isfinite
 from typing import Any, Final
 
-import msgspec
+from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
+from streamlog.values.times import in_utc, time_of, timestamp_of
 
 Converter = Callable[[Any], Any]
 
-DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
-"""A JSON decoder that preserves the full precision of numbers."""
-ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
-
-NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
 INT64_LIMIT: Final = 2**63
-FLOAT_DIGITS: Final = 15
-"""The number of significant digits that a float always preserves."""
 
 _INTEGER_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "MEDIUMINT": 24, "INTEGER": 32}
 _NUMBER: Final = re.compile(r"(?!-?[1-9][0-9]{0,2}\.[0-9]{3}$)-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 """A string that is unambiguously a number. `007` may be an identifier, and `1.234` may be an integer."""
-_ISO_TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ]\d\d:\d\d[\d:.]*(Z|[+-]\d\d:\d\d)?")
+_BEYOND_PYTHON: Final = re.compile(
+    r"[+-]?infinity|(\d{4}-\d\d-\d\d[-+T :.\d]* BC|\d{5,}-\d\d-\d\d[-+T :.\d]*)", re.I
+)
+"""The dates and timestamps that PostgreSQL has and `datetime` lacks."""
+_NAMED_ZONE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]+ [A-Za-z][-+\w/]*")
+_DURATION: Final = re.compile(r"-?\d+:\d\d:\d\d(\.\d+)?")
+"""PostgreSQL's times include 24:00:00, and MySQL's range from -838:59:59 to 838:59:59."""
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 
 
 def json_text(value: Any) -> str:
     """Serialize a value as a JSON string."""
     return ENCODER.encode(value).decode()
-
-
-def is_exact(number: Decimal | int) -> bool:
-    """Return whether the number survives a round trip through `float`, in its shortest or 17-digit form."""
-    literal = str(Decimal(number))
-    if len(literal) <= FLOAT_DIGITS and "E" not in literal:
-        return True
-    rounded = float(literal)
-    if ENCODER.encode(rounded) == literal.encode():  # much faster than `repr`
-        return True
-    return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
 
 
 def may_be_inexact(content: bytes) -> bool:
@@ -107,13 +96,13 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
     if isinstance(kind, sa.ARRAY):
         return partial(_array, converter_for(sa, kind.item_type, dialect))
     if isinstance(kind, sa.DateTime):
-        if dialect == "postgresql":  # it parses more formats itself, such as `infinity`
-            return _timestamptz if kind.timezone else _postgresql_timestamp
+        if dialect == "postgresql":
+            return partial(_postgresql_text, _timestamptz if kind.timezone else _timestamp)
         return _timestamp
     if isinstance(kind, sa.Date):
-        return _postgresql_date if dialect == "postgresql" else _date
+        return partial(_postgresql_text, _date) if dialect == "postgresql" else _date
     if isinstance(kind, sa.Time):
-        return _time if dialect == "sqlite" else _time_text
+        return _time if dialect == "sqlite" else partial(_time_text, bool(kind.timezone))
     return _scalar
 
 
@@ -271,27 +260,22 @@ def _finite(convert: Converter, value: Any) -> Any:
 def _timestamp(value: Any) -> datetime:
     """Convert a value for a column without a time zone. A value with an offset is converted to UTC."""
     if isinstance(value, str):
-        value = datetime.fromisoformat(_iso_format(value))
+        value = timestamp_of(value)
     if not isinstance(value, date):
         raise ValueError
-    if not isinstance(value, datetime):
-        return datetime.combine(value, time())
     try:
-        return value if value.tzinfo is None else value.astimezone(timezone.utc).replace(tzinfo=None)
+        utc: datetime = in_utc(value) if isinstance(value, datetime) else datetime.combine(value, time())
     except OverflowError:
         raise ValueError from None
+    return utc
 
 
-def _timestamptz(value: Any) -> str:
-    if not isinstance(value, (str, date)):
-        raise ValueError
-    return str(value)
-
-
-def _postgresql_timestamp(value: Any) -> str:
-    if isinstance(value, str) and not (value[-6:-5] in ("+", "-") and _ISO_TIMESTAMP.fullmatch(value)):
+def _timestamptz(value: Any) -> date | str:
+    if isinstance(value, date):
         return value
-    return str(_timestamp(value))
+    if not isinstance(value, str):
+        raise ValueError
+    return value if _NAMED_ZONE.fullmatch(value) else timestamp_of(value)
 
 
 def _date(value: Any) -> date:
@@ -301,24 +285,30 @@ def _date(value: Any) -> date:
     return timestamp.date()
 
 
-def _postgresql_date(value: Any) -> str:
-    return value if isinstance(value, str) and not _ISO_TIMESTAMP.fullmatch(value) else str(_date(value))
+def _postgresql_text(convert: Converter, value: Any) -> str:
+    """Return a date or timestamp in a form that leaves PostgreSQL nothing to guess."""
+    try:
+        return str(convert(value))
+    except ValueError:
+        if isinstance(value, str) and _BEYOND_PYTHON.fullmatch(value):
+            return value
+        raise
 
 
 def _time(value: Any) -> time:
     if isinstance(value, str):
-        return time.fromisoformat(_iso_format(value))
+        return time_of(value)
     if not isinstance(value, time):
         raise ValueError
     return value
 
 
-def _time_text(value: Any) -> str:
-    return value if isinstance(value, str) else str(_time(value))
-
-
-def _iso_format(value: str) -> str:
-    """Normalize ISO 8601 input. Python 3.10 requires three or six fractional digits and rejects `Z`."""
-    head, point, tail = value.replace("Z", "+00:00").partition(".")
-    digits = len(tail) - len(tail.lstrip("0123456789"))
-    return f"{head}.{tail[:digits].ljust(6, '0')[:6]}{tail[digits:]}" if point else head
+def _time_text(keeps_offset: bool, value: Any) -> str:
+    if isinstance(value, str) and keeps_offset:
+        return value
+    try:
+        return str(_time(value))
+    except ValueError:
+        if isinstance(value, str) and _DURATION.fullmatch(value):
+            return value
+        raise

@@ -6,11 +6,11 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import DECODER
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
+from streamlog.values.numbers import DECODER
 
 KEY: Final = "key"
 """The column for the record key."""

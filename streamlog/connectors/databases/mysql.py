@@ -11,6 +11,8 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.values.times import timestamp_of
+
 DIALECTS: Final = ("mysql", "mariadb")
 KEY_CHARACTERS_MAX: Final = 768
 """InnoDB limits an index key to 3,072 bytes, and utf8mb4 reserves four bytes per character."""
@@ -81,8 +83,6 @@ def without_utc_offset(value: str) -> str:
 
 def _utc_timestamp(value: str) -> datetime | str:
     try:
-        return datetime.fromisoformat(value.ljust(26, "0") if "." in value else value).replace(
-            tzinfo=timezone.utc
-        )
+        return timestamp_of(value).replace(tzinfo=timezone.utc)
     except ValueError:  # the zero date
         return value

@@ -22,7 +22,6 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.databases import mysql
-from streamlog.connectors.databases.column_values import ENCODER
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
 from streamlog.connectors.databases.seen_rows import SeenRows
@@ -31,6 +30,7 @@ from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime
+from streamlog.values.numbers import ENCODER
 
 ROWS_MAX: Final = 2_000
 EQUAL_ROWS_MAX: Final = 1_000_000

@@ -16,10 +16,11 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import Converter, is_exact
+from streamlog.connectors.databases.column_values import Converter
 from streamlog.connectors.databases.entries import ORIGIN
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
+from streamlog.values.numbers import is_exact
 
 _NULL: Final = msgspec.Raw(b"null")
 _FLOATS: Final = msgspec.json.Decoder(list[float | None])

@@ -17,7 +17,6 @@ from streamlog.connectors.databases.column_values import (
     INT64_LIMIT,
     AnyValue,
     converter_for,
-    is_exact,
     is_number_type,
     is_parsed_type,
 )
@@ -27,6 +26,7 @@ from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
+from streamlog.values.numbers import is_exact
 
 _CSV_TYPES: Final[dict[str, type]] = {
     "boolean": bool,

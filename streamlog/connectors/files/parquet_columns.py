@@ -14,9 +14,8 @@ from decimal import Decimal
 from types import NoneType
 from typing import Any, Final
 
-from msgspec.json import encode
-
-from streamlog.connectors.databases.column_values import FLOAT_DIGITS, is_exact, json_text
+from streamlog.connectors.databases.column_values import json_text
+from streamlog.values.numbers import is_exact
 
 INT64, DOUBLE, BOOL, STRING = "int64", "double", "bool", "string"
 DATE, TIME, TIMESTAMP, TIMESTAMPTZ = "date32", "time64[us]", "timestamp[us]", "timestamp[us, tz=UTC]"
@@ -38,14 +37,6 @@ _ACCEPTED: Final[dict[str, set[type]]] = {
     TIME: {time},
 }
 """The Python types that each column type accepts, narrowest first."""
-
-
-def parse_fraction(literal: str) -> float | Decimal:
-    """Parse a JSON fraction as a float, unless that would lose digits."""
-    number = float(literal)
-    if (len(literal) <= FLOAT_DIGITS and 1e-300 < abs(number) < 1e300) or encode(number) == literal.encode():
-        return number
-    return number if is_exact(Decimal(literal)) else Decimal(literal)
 
 
 def inferred_type(values: list[Any]) -> str | None:

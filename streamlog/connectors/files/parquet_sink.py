@@ -31,7 +31,6 @@ from streamlog.connectors.files.parquet_columns import (
     array_of,
     arrow_type,
     inferred_type,
-    parse_fraction,
     widened_type,
 )
 from streamlog.connectors.files.stores import store_at
@@ -42,6 +41,7 @@ from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.record import NO_TIMESTAMP, Record
+from streamlog.values.numbers import parse_fraction
 
 DAY: Final = "day"
 MISSING: Final = "__HIVE_DEFAULT_PARTITION__"

@@ -18,7 +18,7 @@ import msgspec
 from streamlog.errors import DeserializationError
 from streamlog.files.column_types import HEADER, IEEE_DOUBLE
 from streamlog.schemas.registry import json_of, registry_of, with_data
-from streamlog.schemas.shapes import TypeShape, to_json
+from streamlog.values.shapes import TypeShape, to_json
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -32,7 +32,7 @@ from streamlog.schemas.formats.avro_names import (
 from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar_shape
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
-from streamlog.schemas.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, TypeShape, either
+from streamlog.values.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, TypeShape, either
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
 _OWN_NAME: Final = f"marker_{_MARKER.hex()}"

@@ -18,7 +18,9 @@ from uuid import UUID
 from streamlog.errors.wording import closest
 from streamlog.schemas.formats.avro_names import Named, branch_name, definition_of
 from streamlog.schemas.instances import fields_of_instance
-from streamlog.schemas.shapes import EPOCH, NON_FINITE, Convert, Misfit, TypeShape, from_json, unexpected
+from streamlog.values.numbers import NON_FINITE
+from streamlog.values.shapes import Convert, Misfit, TypeShape, from_json, unexpected
+from streamlog.values.times import EPOCH
 
 _FLOAT_MAX: Final = 3.4028235e38
 _MICROSECOND: Final = timedelta(microseconds=1)

@@ -14,12 +14,12 @@ from jsonschema import Draft7Validator, exceptions, validators
 from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT7, specification_with
 
-from streamlog.client.foreign_types import encode_hook
 from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas.formats.json_evolution import Comparison
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.instances import fields_of_instance, has_fields
-from streamlog.schemas.shapes import (
+from streamlog.values.foreign_types import encode_hook
+from streamlog.values.shapes import (
     ANY,
     DEPTH_MAX,
     FIELDS_MAX,

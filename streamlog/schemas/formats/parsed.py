@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from streamlog.errors.schemas import InvalidSchemaError
-from streamlog.schemas.shapes import TypeShape
+from streamlog.values.shapes import TypeShape
 
 SCHEMA_BYTES_MAX: Final = 400_000
 """The size limit of a schema. Its escaped text must fit in one record of the default maximum size."""

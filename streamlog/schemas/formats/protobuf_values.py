@@ -20,10 +20,9 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from streamlog.errors.wording import closest
 from streamlog.schemas.formats.parsed import Codec
-from streamlog.schemas.shapes import (
+from streamlog.values.shapes import (
     ANY,
     DEPTH_MAX,
-    EPOCH,
     FIELDS_MAX,
     Convert,
     Field,
@@ -32,6 +31,7 @@ from streamlog.schemas.shapes import (
     from_json,
     unexpected,
 )
+from streamlog.values.times import EPOCH
 
 _KINDS: Final = {
     FieldDescriptor.CPPTYPE_BOOL: "boolean",

@@ -14,17 +14,19 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
-from streamlog.schemas import frames, shapes
+from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group
 from streamlog.schemas.registry import Registry
-from streamlog.schemas.shapes import Field, TypeShape
 from streamlog.schemas.tables import TopicSchema, named
 from streamlog.sql.formats.column_decoders import conformed, from_json, json_value, strings
 from streamlog.sql.formats.value_formats import Report, ValueDecoder
 from streamlog.sql.functions.operators import item
-from streamlog.sql.functions.timestamps import EPOCH, in_utc
+from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.values import shapes, times
+from streamlog.values.shapes import Field, TypeShape
+from streamlog.values.times import in_utc
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -178,7 +180,7 @@ class SchemaValues(ValueDecoder):
             column, shape = shapes.field_column(written, wanted, rows), wanted.shape
         is_json = group.writer.schema.type == "JSON"
         if source.kind == shape.kind == "timestamp" and not is_json:
-            column = [None if value is None else EPOCH + (value - shapes.EPOCH) for value in column]
+            column = [None if value is None else EPOCH + (value - times.EPOCH) for value in column]
         elif any(candidate.contains("timestamp", "uuid", "any") for candidate in (source, shape)):
             column = list(map(sql_value, column))
         is_exact = not is_json and type_of_shape(source) == type

@@ -14,8 +14,9 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.sql.formats.column_decoders import can_be_field
-from streamlog.sql.functions.types import DECIMAL, EXACT, SqlType
+from streamlog.sql.functions.types import DECIMAL, SqlType
 from streamlog.sql.typedefs import Column
+from streamlog.values.numbers import EXACT
 
 _KINDS: Final = {
     "STRING": "s",

@@ -27,9 +27,10 @@ from streamlog.sql.formats.column_decoders import (
 )
 from streamlog.sql.formats.typed_json import typed_columns
 from streamlog.sql.functions.operators import item
-from streamlog.sql.functions.timestamps import in_utc, to_timestamp
+from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import BIGINT, NESTED, STRING, TIMESTAMP, SqlType
 from streamlog.sql.typedefs import Column
+from streamlog.values.times import in_utc
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns

@@ -21,15 +21,16 @@ import msgspec
 
 from streamlog.sql.functions.identity import kinds_of, unique, written_out
 from streamlog.sql.functions.numeric import nan_last
-from streamlog.sql.functions.types import EXACT, SqlType, text_of
+from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.group_reduce import COUNT, SUM, fold_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
-from streamlog.streams.steps.aggregates.identity import identity
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 from streamlog.streams.steps.aggregates.sorted_values import SortedValues
+from streamlog.values.identity import identity
+from streamlog.values.numbers import EXACT
 
 _AVERAGE_DIGITS: Final = 28
 """The minimum number of significant digits in the average of DECIMAL values."""

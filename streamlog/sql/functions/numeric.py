@@ -10,8 +10,9 @@ from typing import Any, Final
 from streamlog.runtime import SystemRandom
 from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, Implementation, first_type
-from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, EXACT, INTEGER, SqlType, common
+from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, INTEGER, SqlType, common
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.numbers import EXACT
 
 _BIGINT_DIGITS: Final = 18
 _PLACES_MIN: Final = -400

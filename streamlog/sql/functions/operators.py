@@ -15,8 +15,10 @@ from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.limits import check_length
 from streamlog.sql.functions.timestamps import Months, moved, to_moment, to_timestamp
-from streamlog.sql.functions.types import DIGITS_MAX, EXACT, SqlType, cast, text_of
+from streamlog.sql.functions.types import DIGITS_MAX, SqlType, cast, text_of
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.numbers import EXACT
+from streamlog.values.times import time_of
 
 _NUMBERS: Final = (int, float, Decimal)
 _EXACT_NUMBERS: Final = frozenset({int, Decimal})
@@ -37,7 +39,7 @@ def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
         return (float(left), float(right)) if {type(left), type(right)} == {Decimal, float} else (left, right)
     for first, other, is_swapped in ((left, right, False), (right, left, True)):
         if isinstance(first, (date, time)) and isinstance(other, (str, int)):
-            other = time.fromisoformat(other) if isinstance(first, time) else to_timestamp(other)  # type: ignore[arg-type]
+            other = time_of(other) if isinstance(first, time) else to_timestamp(other)  # type: ignore[arg-type]
             first = first if isinstance(first, time) else to_timestamp(first)
             return (other, first) if is_swapped else (first, other)
     if type(left) is date or type(right) is date:

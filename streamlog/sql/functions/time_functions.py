@@ -25,7 +25,6 @@ from streamlog.sql.functions.timestamps import (
     UNITS,
     Months,
     between,
-    in_utc,
     moved,
     of_ms,
     part_of,
@@ -47,6 +46,7 @@ from streamlog.sql.functions.types import (
 )
 from streamlog.sql.functions.zones import to_local, to_utc
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.times import in_utc
 
 TAKE_UNITS: Final = {
     **dict.fromkeys(("TIMESTAMPADD", "TIMESTAMPSUB", "DATEADD", "DATESUB", "TIMEADD", "TIMESUB"), UNITS),

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from calendar import monthrange
 from collections.abc import Callable
-from datetime import date, datetime, timedelta, timezone
+from datetime import date, datetime, timedelta
 from functools import lru_cache
 from typing import Any, Final
 
@@ -19,14 +19,11 @@ import msgspec
 
 from streamlog.errors.wording import closest
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.times import timestamp_of
 
 EPOCH: Final = datetime(1970, 1, 1)
 _MS: Final = timedelta(milliseconds=1)
-_ISO: Final = re.compile(
-    r"(\d{4})[-/](\d\d?)[-/](\d\d?)(?:[T ]+(\d\d?):(\d\d)(?::(\d\d)(?:[.,](\d+))?)?)? ?(Z|UTC|[+-]\d\d(?::?\d\d)?)?"
-)
 _INTERVAL_CHARS_MAX: Final = 200
-_ISO_LENGTHS: Final = (10, 16, 19, 23, 26)
 
 
 class Months(msgspec.Struct, frozen=True, order=True):
@@ -59,41 +56,13 @@ def to_timestamp(value: SqlValue) -> datetime:
     if isinstance(value, datetime):
         return value
     if isinstance(value, str):
-        return _read(value)
+        found = timestamp_of(value)
+        return found if found.tzinfo is None else found.replace(tzinfo=None)
     if isinstance(value, date):
         return datetime(value.year, value.month, value.day)
     if isinstance(value, (int, float)) and not isinstance(value, bool):
         return EPOCH + timedelta(milliseconds=int(value))
     raise TypeError(f"{value!r:.80} is not a date or timestamp")
-
-
-def _read(text: str) -> datetime:
-    """Parse a string such as `2026-01-05`, `2026/01/05 10:00` or `2026-01-05T10:00:01.5+02:00`."""
-    if len(text) in _ISO_LENGTHS and text[4] == text[7] == "-":  # Fast path for common formats.
-        try:
-            found = datetime.fromisoformat(text)
-            if found.tzinfo is None:
-                return found
-        except ValueError:
-            pass
-    iso = _ISO.fullmatch(text.strip())
-    if iso is None:
-        raise ValueError(f"{text!r:.80} is not a date or timestamp")
-    fraction = (iso[7] or "").ljust(6, "0")[:6]
-    year, month, day, hour, minute, second = (int(iso[number] or 0) for number in range(1, 7))
-    moment = datetime(year, month, day, hour, minute, second, int(fraction))
-    if iso[8] is None or iso[8] in ("Z", "UTC"):
-        return moment
-    digits = iso[8][1:].replace(":", "").ljust(4, "0")
-    offset = timedelta(hours=int(digits[:2]), minutes=int(digits[2:]))
-    return moment + offset if iso[8][0] == "-" else moment - offset
-
-
-def in_utc(value: SqlValue) -> SqlValue:
-    """Convert a timezone-aware `datetime` to naive UTC. Return any other value unchanged."""
-    if isinstance(value, datetime) and value.tzinfo is not None:
-        return value.astimezone(timezone.utc).replace(tzinfo=None)
-    return value
 
 
 def to_ms(value: SqlValue) -> int:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
-from decimal import ROUND_HALF_UP, Context, Decimal
+from decimal import Decimal
 from functools import lru_cache, reduce
 from typing import Any, Final
 
@@ -21,8 +21,10 @@ import msgspec
 
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
-from streamlog.sql.functions.timestamps import EPOCH, Months, in_utc, to_timestamp
+from streamlog.sql.functions.timestamps import EPOCH, Months, to_timestamp
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.numbers import EXACT, PRECISION_MAX
+from streamlog.values.times import in_utc, time_of
 
 ANY: Final = "ANY"
 ANY_DECIMAL: Final = "ANY_DECIMAL"
@@ -167,10 +169,6 @@ def wider(left: SqlType, right: SqlType) -> SqlType:
 
 DIGITS_MAX: Final = 38
 """The default precision of a DECIMAL, and the precision of sums. Operators can produce more digits."""
-PRECISION_MAX: Final = 1_000
-"""The largest precision that a DECIMAL can be declared with."""
-EXACT: Final = Context(prec=PRECISION_MAX, rounding=ROUND_HALF_UP)
-"""The context for DECIMAL arithmetic. Python's default context rounds to 28 digits."""
 
 
 def type_of_arithmetic(sign: str, left: SqlType, right: SqlType) -> SqlType:
@@ -295,7 +293,7 @@ def _to_time(value: SqlValue, to: SqlType) -> time:
     if isinstance(value, datetime):
         return value.time()
     if not isinstance(value, time):
-        value = time.fromisoformat(value.strip().replace("Z", "+00:00"))
+        return time_of(value)
     utc: datetime = in_utc(datetime.combine(EPOCH, value))
     return utc.time()
 

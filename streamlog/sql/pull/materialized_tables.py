@@ -28,7 +28,7 @@ from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.tree_transforms import conditions_of
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.typedefs import Block, Parameters
-from streamlog.streams.rows.formats import written_key
+from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context

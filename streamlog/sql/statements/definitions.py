@@ -13,7 +13,7 @@ from streamlog.client.rows import Rows
 from streamlog.errors import SqlError, TopicAlreadyExistsError
 from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
-from streamlog.sql.functions.types import DIGITS_MAX, PRECISION_MAX, SqlType
+from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.parsing.tree_transforms import parts_of
@@ -30,6 +30,7 @@ from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import SEMANTICS
 from streamlog.sql.statements.schema_columns import exact_columns, register_schemas, with_schema_columns
 from streamlog.sql.typedefs import Parameters
+from streamlog.values.numbers import PRECISION_MAX
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context

@@ -20,8 +20,8 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.client.foreign_types import is_pydantic
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.foreign_types import is_pydantic
 
 _SCALARS: Final = (float, int, str)
 

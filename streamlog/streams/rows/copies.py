@@ -16,11 +16,11 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from streamlog._native import speedups
-from streamlog.client.foreign_types import is_pydantic
 from streamlog.streams.rows.batch import RowBatch, types_in
 from streamlog.streams.rows.classes import contents_of, field_names, is_supported, rebuild
 from streamlog.streams.rows.type_tags import IMMUTABLE
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.foreign_types import is_pydantic
 
 F = TypeVar("F")
 Copier = Callable[[Value], Value]

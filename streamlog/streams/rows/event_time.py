@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -12,13 +12,13 @@ from streamlog.errors import ConfigError, InvalidTimestampError
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.times import EPOCH, epoch_ms, timestamp_of
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
 
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
 LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999. A later time is almost certainly in microseconds or nanoseconds."""
 _ALLOWED: Final = "milliseconds since the epoch, an ISO 8601 string or a datetime"
@@ -134,11 +134,9 @@ def to_ms(value: Value) -> int:
     if isinstance(value, (int, float)) and not isinstance(value, bool) and value >= 0:
         return int(value)
     if isinstance(value, str):
-        value = datetime.fromisoformat(value.strip().replace("Z", "+00:00"))
+        value = timestamp_of(value)
     if isinstance(value, datetime):
-        if value.tzinfo is None:
-            value = value.replace(tzinfo=timezone.utc)
-        return int((value - EPOCH) // timedelta(milliseconds=1))
+        return epoch_ms(value)
     raise ConfigError(
         f"invalid timestamp={value!r:.80}: expected {_ALLOWED}",
         option="timestamp",

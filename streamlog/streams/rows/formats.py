@@ -33,12 +33,13 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.client import serde
-from streamlog.client.foreign_types import encode_hook, is_pydantic, pydantic_adapter
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.foreign_types import encode_hook, is_pydantic, pydantic_adapter
+from streamlog.values.keys import KEY_ENCODER, written_key
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -51,8 +52,7 @@ _NAMED: Final[dict[str, serde.Serde[Any]]] = {"bytes": serde.BYTES, "str": serde
 _JSON_SCALARS: Final = frozenset({type(None), bool, int, float, str})
 _encode_json = msgspec.json.Encoder(enc_hook=encode_hook).encode
 _encode_lines = msgspec.json.Encoder(enc_hook=encode_hook).encode_lines
-_encode_key = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode
-_encode_key_lines = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic").encode_lines
+_encode_key_lines = KEY_ENCODER.encode_lines
 _JSON_KEYS: Final = frozenset({int, float, bool, tuple, list, dict})
 _split_lines = getattr(speedups, "split_lines", None)
 _encode_builtin_lines = msgspec.json.Encoder().encode_lines
@@ -401,15 +401,6 @@ def written(value: Value) -> bytes:
     if isinstance(value, bytes):
         return bytes(value)
     return value.encode() if isinstance(value, str) else _encode_json(value)
-
-
-def written_key(value: Value) -> bytes:
-    """Encode a key like `written`, but so that equal dicts give equal bytes."""
-    if type(value) is str:
-        return value.encode()
-    if type(value) is bytes:
-        return value
-    return written(value) if isinstance(value, (str, bytes)) else _encode_key(value)
 
 
 def written_keys(keys: list[Value]) -> list[bytes | None]:

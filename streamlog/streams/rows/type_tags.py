@@ -26,9 +26,9 @@ from uuid import UUID
 
 import msgspec
 
-from streamlog.client.foreign_types import is_numpy, is_pydantic
 from streamlog.streams.rows.classes import contents_of, find_class, is_supported, name_of, rebuild
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.foreign_types import is_numpy, is_pydantic
 
 SUPPORTED: Final = (
     "JSON values, bytes, tuples, sets, the containers of `collections`, Decimal, UUID, dates and times, NumPy "

@@ -12,11 +12,11 @@ from streamlog.errors import ConfigError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import to_ms
-from streamlog.streams.rows.formats import written_key
 from streamlog.streams.rows.windows import WindowValue
 from streamlog.streams.running.store_reader import StoreReader
 from streamlog.streams.steps.sessions import KeyWindows, span_key
 from streamlog.streams.tasks.store import Store, windowed_key
+from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program

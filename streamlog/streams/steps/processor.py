@@ -26,12 +26,13 @@ from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.classes import field_names
 from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.expressions import ColumnFunction, col
-from streamlog.streams.rows.formats import Format, written_key
+from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream, Value
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.state import State, apply_calls
+from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program

@@ -21,9 +21,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from streamlog.config.durations import duration_ms
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied
-from streamlog.streams.rows.formats import written_key
 from streamlog.streams.rows.type_tags import IMMUTABLE, is_builtin
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.store import Store

@@ -19,7 +19,7 @@ from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query
 from streamlog.ui.browsing.values import as_text, cell, with_finite_numbers
 from streamlog.ui.charts import COLORS, Chart, Line, bar_chart, line_chart, value_ticks
-from streamlog.ui.formatting import EPOCH, compact, number, timestamp, visible
+from streamlog.ui.formatting import compact, number, timestamp, visible
 from streamlog.ui.views.pages import (
     action,
     choice,
@@ -34,6 +34,7 @@ from streamlog.ui.views.pages import (
     render,
     url,
 )
+from streamlog.values.times import EPOCH
 
 WAIT_MS: Final = 250
 JSON_WAIT_MS: Final = 5_000

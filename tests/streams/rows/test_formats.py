@@ -15,7 +15,8 @@ import pydantic
 import pytest
 
 from streamlog.errors import DeserializationError, SerializationError
-from streamlog.streams.rows.formats import format_of, numbers_format, written_format, written_key
+from streamlog.streams.rows.formats import format_of, numbers_format, written_format
+from streamlog.values.keys import written_key
 from tests.streams.values import MAKERS, Order, Payment, Price, Ratio, described
 
 

@@ -136,8 +136,8 @@ def _of_schemas(statement: Statement, options: OptionValues, known: Declaration)
     for format, columns in ((known.value_format, values), (known.keys.format, dict(known.keys.columns))):
         if format in SCHEMA_TYPES:
             from streamlog.schemas.generating import schema_of
-            from streamlog.schemas.shapes import Misfit
             from streamlog.sql.persistent.catalogue.schema_encoding import shape_of_columns
+            from streamlog.values.shapes import Misfit
 
             try:
                 schema_of(SCHEMA_TYPES[format], shape_of_columns(columns, is_wrapped=True))

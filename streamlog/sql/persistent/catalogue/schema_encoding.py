@@ -15,7 +15,6 @@ from streamlog.errors import SerializationError
 from streamlog.schemas.decoding import Writer
 from streamlog.schemas.generating import schema_of
 from streamlog.schemas.registry import prefix_of, registry_of
-from streamlog.schemas.shapes import Field, Misfit, TypeShape
 from streamlog.schemas.tables import named
 from streamlog.sql.formats.column_decoders import conformed, json_or_string, losses, strings
 from streamlog.sql.formats.schema_values import shape_of_type, sql_value, type_of_shape
@@ -23,6 +22,7 @@ from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.values.shapes import Field, Misfit, TypeShape
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -11,7 +11,6 @@ from typing import Any, Final
 
 import msgspec
 
-from streamlog.client.foreign_types import encode_hook
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.formats import Bytes, Format, json_column, numbers_format
@@ -28,6 +27,7 @@ from streamlog.streams.steps.aggregates.functions import (
     _Sum,
 )
 from streamlog.streams.steps.aggregates.members import Members, OfMembers
+from streamlog.values.foreign_types import encode_hook
 
 Columns = list[list[Value]]
 _NAMES: Final = (

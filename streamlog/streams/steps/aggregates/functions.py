@@ -21,8 +21,8 @@ from streamlog.streams.rows.number_column import NumberColumn
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
-from streamlog.streams.steps.aggregates.identity import identity
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
+from streamlog.values.identity import identity
 
 
 def _same_types(first: Value, other: Value) -> tuple[Value, Value]:

@@ -24,9 +24,9 @@ from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.group_reduce import LISTS, fold_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
-from streamlog.streams.steps.aggregates.identity import Identify, identity
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues
 from streamlog.streams.tasks.store import MEMBER_MARK
+from streamlog.values.identity import Identify, identity
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.store import Store

@@ -23,7 +23,7 @@ import msgspec
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.formats import UNNAMED, Bytes, Format, written_key
+from streamlog.streams.rows.formats import UNNAMED, Bytes, Format
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -39,6 +39,7 @@ from streamlog.streams.steps.joins.as_of import AsOf
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_joiner
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.tasks.task import OutputRecords
+from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
-from datetime import date, datetime, time, timedelta, timezone
+from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal, InvalidOperation
 from math import isfinite
 from typing import Any, Final
@@ -24,16 +24,17 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.values.numbers import DECODER, ENCODER, NON_FINITE
+from streamlog.values.times import EPOCH, date_of, time_of, timestamp_of
+
 Convert = Callable[[Any], Any]
 
-EPOCH: Final = datetime(1970, 1, 1, tzinfo=timezone.utc)
 FIELDS_MAX: Final = 10_000
 """The number of fields after which nested records become `any`. Reused types can multiply them."""
 DEPTH_MAX: Final = 32
 """The nesting of records after which they become `any`."""
-NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
-_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
-decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_encode: Final = ENCODER.encode
+decode_exactly: Final = DECODER.decode
 
 
 class Misfit(ValueError):
@@ -329,20 +330,15 @@ def _parser(expected: str, parse: Convert, of_integer: Convert | None = None) ->
             if isinstance(value, str):
                 return parse(value)
             return of_integer(value) if of_integer is not None and type(value) is int else value
-        except (ValueError, OverflowError, InvalidOperation, msgspec.ValidationError):
+        except (ValueError, OverflowError, InvalidOperation):
             raise unexpected(expected, value) from None
 
     return convert
 
 
 def _timestamp(text: str) -> datetime:
-    found = msgspec.convert(text, datetime)
-    return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found.astimezone(timezone.utc)
-
-
-def _time(text: str) -> time:
-    found = datetime.combine(EPOCH, msgspec.convert(text, time))
-    return (found.astimezone(timezone.utc) if found.tzinfo else found).time()
+    found = timestamp_of(text)
+    return found.replace(tzinfo=timezone.utc) if found.tzinfo is None else found
 
 
 def _double(value: Any) -> Any:
@@ -362,10 +358,10 @@ _FROM_JSON: Final[dict[str, Convert]] = {
     "bytes": _parser("base64", lambda text: b64decode(text, validate=True)),
     "decimal": _parser("a decimal number", Decimal, Decimal),
     # The integer forms are those of Kafka Connect.
-    "date": _parser("an ISO 8601 date", date.fromisoformat, lambda days: EPOCH.date() + timedelta(days)),
+    "date": _parser("an ISO 8601 date", date_of, lambda days: EPOCH.date() + timedelta(days)),
     "time": _parser(
         "an ISO 8601 time",
-        _time,
+        time_of,
         lambda ms: (EPOCH + timedelta(milliseconds=ms)).time(),
     ),
     "timestamp": _parser("an ISO 8601 timestamp", _timestamp, lambda ms: EPOCH + timedelta(milliseconds=ms)),

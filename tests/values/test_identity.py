@@ -6,7 +6,7 @@ from datetime import date, datetime, timedelta, timezone
 from decimal import Decimal
 from math import inf, nan
 
-from streamlog.streams.steps.aggregates.identity import identity
+from streamlog.values.identity import identity
 
 NOON = datetime(2026, 1, 1, 12, tzinfo=timezone.utc)
 CLASSES = [

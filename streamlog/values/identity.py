@@ -12,20 +12,19 @@ from collections.abc import Callable, Mapping
 from datetime import datetime, timezone
 from decimal import Decimal
 from math import isfinite
-from typing import Final
+from typing import Any, Final
 
 import msgspec
 
-from streamlog.client.foreign_types import encode_hook
-from streamlog.streams.rows.typedefs import Value
+from streamlog.values.foreign_types import encode_hook
 
-Identify = Callable[[Value], bytes]
+Identify = Callable[[Any], bytes]
 """A function like `identity`. It must return the decimal digits of an integer."""
 _DIGITS_MAX: Final = 400
 """More digits than any float has before its decimal point."""
 
 
-def identity(value: Value) -> bytes:
+def identity(value: Any) -> bytes:
     """Return the bytes of a value. Raise TypeError if it has no JSON form."""
     if value is None or type(value) is str:
         return msgspec.json.encode(value)

@@ -1,0 +1,11 @@
+"""The rules for keys, types and times that all parts of streamlog share. Nothing here does I/O.
+
+| Module | Rule |
+|---|---|
+| `times` | how a date or time is parsed |
+| `shapes` | the logical types, the common type of two, and reading a value as another version |
+| `numbers` | exact arithmetic, and whether a conversion changes a number |
+| `keys` | the bytes of a computed key, by which keys of different formats are compared |
+| `identity` | the equality of values within an aggregate's state |
+| `foreign_types` | pydantic models and NumPy values |
+"""

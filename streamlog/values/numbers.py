@@ -1,0 +1,58 @@
+"""Exact arithmetic on decimals, and the comparison of numbers of different types."""
+
+from __future__ import annotations
+
+from decimal import ROUND_HALF_UP, Context, Decimal
+from typing import Any, Final
+
+import msgspec
+
+PRECISION_MAX: Final = 1_000
+"""The largest precision of a decimal."""
+EXACT: Final = Context(prec=PRECISION_MAX, rounding=ROUND_HALF_UP)
+"""The context for decimal arithmetic. Python's default context rounds to 28 digits."""
+FLOAT_DIGITS: Final = 15
+"""The number of significant digits that a float always preserves."""
+NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
+"""The strings that stand for these numbers in JSON."""
+
+DECODER: Final = msgspec.json.Decoder(float_hook=Decimal)
+"""A JSON decoder that preserves the full precision of numbers."""
+ENCODER: Final = msgspec.json.Encoder(decimal_format="number")
+
+
+def is_exact(number: Decimal | int) -> bool:
+    """Return whether the number survives a round trip through `float`, in its shortest or 17-digit form."""
+    literal = str(Decimal(number))
+    if len(literal) <= FLOAT_DIGITS and "E" not in literal:
+        return True
+    rounded = float(literal)
+    if ENCODER.encode(rounded) == literal.encode():  # much faster than `repr`
+        return True
+    return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
+
+
+def parse_fraction(literal: str) -> float | Decimal:
+    """Parse a JSON fraction as a float, unless that would lose digits."""
+    number = float(literal)
+    if len(literal) <= FLOAT_DIGITS and 1e-300 < abs(number) < 1e300:
+        return number
+    return (
+        number
+        if ENCODER.encode(number) == literal.encode() or is_exact(Decimal(literal))
+        else Decimal(literal)
+    )
+
+
+def is_altered(given: Any, converted: Any) -> bool:
+    """Return whether a conversion has changed a number, at any depth. Becoming None is not a change."""
+    if isinstance(given, list) and isinstance(converted, list):
+        return any(map(is_altered, given, converted))
+    if isinstance(given, dict) and isinstance(converted, dict):
+        return any(is_altered(given.get(name), item) for name, item in converted.items())
+    kinds = {type(given), type(converted)}
+    if not kinds <= {int, float, Decimal} or given == converted or given != given:
+        return False
+    if kinds == {float, Decimal}:
+        return Decimal(str(given)) != Decimal(str(converted))
+    return True
