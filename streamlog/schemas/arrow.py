@@ -5,13 +5,16 @@ A value that has no single Arrow type, such as a union of a number and a string,
 
 from __future__ import annotations
 
+import warnings
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.schemas import frames
-from streamlog.schemas.decoding import may_be_registered
+from streamlog.schemas.decoding import Group, may_be_registered
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema
-from streamlog.values.shapes import Convert, TypeShape, conversion, decode_exactly, from_json, to_json
+from streamlog.values.keys import KEY_ENCODER
+from streamlog.values.shapes import ANY, Convert, TypeShape, conversion, decode_exactly, from_json, to_json
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -32,20 +35,37 @@ class RegisteredColumns:
     def __init__(self, arrow: Any, cluster: Cluster, topic: str) -> None:
         self._arrow, self._registry, self._topic = arrow, registry_of(cluster), topic
         self._shape: TypeShape | None = None
+        self._key_shape: TypeShape | None = None
+        self._seen: dict[bool, list[Group]] = {False: [], True: []}
+        """The writers of the values and, under True, of the keys."""
+
+    def observe(self, part: Columns) -> None:
+        """Note the schemas of records. All records must be observed before any is converted."""
+        for is_key, column in ((True, part.keys or []), (False, part.values or [])):
+            if may_be_registered(column, part.headers, is_key):
+                self._seen[is_key] += self._registry.decoder.writers(column, part.headers, is_key)
 
     def empty(self) -> Any:
         """Return an empty array of the subject's type, or None if there is no subject."""
         schema = TopicSchema(self._registry, self._topic)
         return None if schema.type is None else self._arrow.array([], self._type(schema.shape))
 
-    def keys(self, part: Columns) -> list[bytes | None]:
-        """Return the keys, with the registered ones as text."""
+    def keys(self, part: Columns, encode: Callable[[Any], bytes] = to_json) -> list[bytes | None]:
+        """Return the keys, with the registered ones as the text of their latest version."""
         keys = list(part.keys or ())
         if may_be_registered(keys, part.headers, is_key=True):
-            for _, rows, values in self._registry.decoder.column(keys, part.headers, is_key=True).groups:
+            for writer, rows, values in self._registry.decoder.column(keys, part.headers, is_key=True).groups:
+                if self._key_shape is None:
+                    self._key_shape = TopicSchema(self._registry, self._topic, self._seen[True], True).shape
+                if writer.codec.shape != self._key_shape:
+                    values = _applied(conversion(writer.codec.shape, self._key_shape), values)
                 for row, value in zip(rows, values, strict=True):
-                    keys[row] = value.encode() if isinstance(value, str) else to_json(value)
+                    keys[row] = value.encode() if isinstance(value, str) else encode(value)
         return keys
+
+    def identities(self, part: Columns) -> list[bytes | None]:
+        """Return bytes that are the same for equal keys, whichever schemas they were written with."""
+        return self.keys(part, KEY_ENCODER.encode)
 
     def values(self, part: Columns) -> Any:
         """Return the values as an array, or None if the topic has had no registered ones so far.
@@ -61,9 +81,13 @@ class RegisteredColumns:
             raise ValueError(reason)
         if self._shape is None and not groups:
             return None
-        shape = self._shape = self._shape or TopicSchema(self._registry, self._topic, groups).shape
+        shape = self._shape = (
+            self._shape or TopicSchema(self._registry, self._topic, self._seen[False] or groups).shape
+        )
         converted: dict[int, Any] = {}
         for writer, rows, values in groups:
+            if writer.codec.has_read_raw_values:
+                values = [_without_raw_times(value, writer.codec.shape, self._topic) for value in values]
             convert = conversion(writer.codec.shape, shape)
             converted.update(zip(rows, _applied(convert, values), strict=True))
         if len(converted) < len(column):
@@ -105,6 +129,22 @@ def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
         return values if convert is None else [None if value is None else convert(value) for value in values]
     except (AttributeError, TypeError) as error:
         raise ValueError(f"the value does not have the shape of its topic's schema: {error}") from None
+
+
+def _without_raw_times(value: Any, shape: TypeShape, path: str) -> Any:
+    """Replace the times that could not be decoded with None. Arrow would take their integers for microseconds."""
+    if type(value) is int and shape.kind in ("date", "time", "timestamp", "local"):
+        warnings.warn(f"{path} has a {shape.kind} outside Python's range, which becomes null", stacklevel=1)
+        return None
+    if isinstance(value, list) and shape.element is not None:
+        return [_without_raw_times(item, shape.element, path) for item in value]
+    if not isinstance(value, dict):
+        return value
+    shapes = {field.name: field.shape for field in shape.fields}
+    return {
+        name: _without_raw_times(item, shapes.get(name) or shape.element or ANY, f"{path}.{name}")
+        for name, item in value.items()
+    }
 
 
 def _with_json_text(shape: TypeShape) -> Convert | None:

@@ -8,7 +8,7 @@ A failure of the registry is raised, and never makes data count as unregistered.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.errors.schemas import InvalidSchemaError
@@ -108,12 +108,31 @@ class Decoder:
         """Decode the registered data in a column. `is_typed` is passed to `Codec.decode_all`."""
         given: Sequence[Any] = frames.with_header_frames(column, headers, frames.header_name(is_key))
         result = DecodedColumn([], {})
-        by_frame = _positions(given)
+        for schema, rows in self._by_writer(given):
+            self._decode(given, rows, schema, is_typed, result)
+        return result
+
+    def writers(
+        self, column: Sequence[bytes | None], headers: Sequence[Headers] | None, is_key: bool = False
+    ) -> list[Group]:
+        """Return the groups of `column` without their values, which is much faster."""
+        given: Sequence[Any] = frames.with_header_frames(column, headers, frames.header_name(is_key))
+        found = []
+        for schema, rows in self._by_writer(given):
+            for row in rows:
+                result = DecodedColumn([], {})
+                self._decode(given, [row], schema, False, result)
+                if result.groups:
+                    found.append(Group(result.groups[0].writer, range(len(rows)), []))
+                    break
+        return found
+
+    def _by_writer(self, column: Sequence[bytes]) -> Iterator[tuple[RegisteredSchema, Sequence[int]]]:
+        by_frame = _positions(column)
         for frame, schema in self.schemas(by_frame).items():
             rows = by_frame[frame]
-            for some in _by_message(given, rows, len(frame)) if schema.type == "PROTOBUF" else [rows]:
-                self._decode(given, some, schema, is_typed, result)
-        return result
+            for some in _by_message(column, rows, len(frame)) if schema.type == "PROTOBUF" else [rows]:
+                yield schema, some
 
     def _decode(
         self,

@@ -71,17 +71,26 @@ class TopicSchema:
 
     @cached_property
     def shape(self) -> TypeShape:
-        """The shape. Its decimals are wide enough for the values of every version."""
+        """The shape. Its types are wide enough for the values of every version."""
         shape = self._latest and self._shape_of(self._latest)
         shape = shape or either(writer.codec.shape for writer in self._seen)
-        for other in self._history() if shape.contains("decimal") else ():
+        for other in self._history():
             shape = widened(shape, other)
         return shape
 
     def field(self, name: str) -> Field | None:
-        """Return the field with a name, in any letter case, from the newest version that has it."""
-        found = named(self.shape, name)
-        return found or next(filter(None, (named(shape, name) for shape in self._history())), None)
+        """Return the field with a name, in any letter case, from the newest version that has it.
+
+        Its records have their fields under the names of all versions, because any of them may be declared.
+        """
+        return named(self._with_all_names, name)
+
+    @cached_property
+    def _with_all_names(self) -> TypeShape:
+        shape = self.shape
+        for other in self._history():
+            shape = widened(shape, other, keeps_names=True)
+        return shape
 
 
 def named(record: TypeShape, name: str) -> Field | None:

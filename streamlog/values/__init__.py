@@ -4,6 +4,7 @@
 |---|---|
 | `times` | how a date or time is parsed |
 | `shapes` | the logical types, the common type of two, and reading a value as another version |
+| `branches` | which record of a union a value is |
 | `numbers` | exact arithmetic, and whether a conversion changes a number |
 | `keys` | the bytes of a computed key, by which keys of different formats are compared |
 | `identity` | the equality of values within an aggregate's state |

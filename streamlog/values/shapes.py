@@ -24,6 +24,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
+from streamlog.values.branches import Branch
 from streamlog.values.numbers import DECODER, ENCODER, NON_FINITE
 from streamlog.values.times import EPOCH, date_of, time_of, timestamp_of
 
@@ -135,24 +136,43 @@ def either(shapes: Iterable[TypeShape]) -> TypeShape:
     return TypeShape("long") if kinds == {"int", "long"} else ANY
 
 
-def widened(shape: TypeShape, other: TypeShape) -> TypeShape:
-    """Return `shape` with decimals that also hold the corresponding values of another version exactly."""
-    if shape.kind != other.kind or shape == other:
+_DIGITS: Final = {"int": 10, "long": 19, "ulong": 20}
+
+
+def widened(shape: TypeShape, other: TypeShape, keeps_names: bool = False) -> TypeShape:
+    """Return the common type of two versions: `shape`, widened to hold the corresponding values of `other`.
+
+    If there is no such type, the result is `shape`. If `keeps_names` is true, records also get the fields
+    whose names only `other` has.
+    """
+    kinds = {shape.kind, other.kind}
+    if shape == other:
         return shape
-    if shape.kind == "decimal":
-        if shape.precision is None or other.precision is None:
-            return TypeShape("decimal")
-        scale = max(shape.scale or 0, other.scale or 0)
-        whole = max(shape.precision - (shape.scale or 0), other.precision - (other.scale or 0))
-        return TypeShape("decimal", precision=whole + scale, scale=scale)
+    if kinds == {"record"}:
+        pairs = [(field, other.counterpart(field)) for field in shape.fields]
+        fields = [
+            field if old is None else replace(field, shape=widened(field.shape, old.shape, keeps_names))
+            for field, old in pairs
+        ]
+        names = {field.name.upper() for field in fields}
+        fields += [field for field in other.fields if keeps_names and field.name.upper() not in names]
+        return replace(shape, fields=tuple(fields))
     if shape.element is not None and other.element is not None:
-        return replace(shape, element=widened(shape.element, other.element))
-    pairs = [(field, other.counterpart(field)) for field in shape.fields]
-    fields = [
-        field if old is None else replace(field, shape=widened(field.shape, old.shape))
-        for field, old in pairs
-    ]
-    return replace(shape, fields=tuple(fields))
+        return replace(shape, element=widened(shape.element, other.element, keeps_names))
+    if "array" in kinds and "map" not in kinds and "any" not in kinds:  # Protobuf's `repeated`
+        return TypeShape("array", widened(shape.element or shape, other.element or other, keeps_names))
+    if not kinds <= {*_DIGITS, "double", "decimal"} or kinds == {"double", "decimal"}:
+        return shape
+    if len(kinds) == 1 and "decimal" not in kinds:
+        return shape
+    if "double" in kinds or kinds == {"int", "long"}:
+        return shape if shape.kind in ("double", "long") and other.kind != "double" else other
+    digits = [(_DIGITS.get(side.kind, side.precision), side.scale or 0) for side in (shape, other)]
+    if not all(precision for precision, _ in digits):
+        return TypeShape("decimal")
+    scale = max(scale for _, scale in digits)
+    whole = max((precision or 0) - scale for precision, scale in digits)
+    return TypeShape("decimal", precision=whole + scale, scale=scale)
 
 
 # -- reading a value as another version ------------------------------------------------------------------
@@ -164,6 +184,7 @@ def _text(value: Any) -> str:
 
 _PROMOTIONS: Final[dict[tuple[str, str], Convert]] = {
     **{(kind, "double"): float for kind in ("int", "long", "ulong")},
+    **{(kind, "decimal"): Decimal for kind in ("int", "long", "ulong")},
     **{(kind, "string"): _text for kind in ("bytes", "int", "long")},
     **{(kind, "boolean"): bool for kind in ("int", "long", "ulong")},
     **{("boolean", kind): int for kind in ("int", "long", "ulong")},
@@ -219,7 +240,10 @@ def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
         return None
     if source.kind == target.kind == "record":
         readers = [(field.name, field_reader(source, field)) for field in target.fields]
-        return lambda value: {name: read(value) for name, read in readers}
+        return lambda value: _like(value, {name: read(value) for name, read in readers})
+    if target.kind == "array" and source.kind not in ("array", "map", "any"):
+        single = conversion(source, target.element or ANY)
+        return lambda value: [value if single is None else single(value)]
     if source.kind == target.kind and source.element is not None and target.element is not None:
         return _each(source.kind, conversion(source.element, target.element))
     convert = _PROMOTIONS.get((source.kind, target.kind))
@@ -230,6 +254,10 @@ def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
     return convert and _lenient(convert)
 
 
+def _like(record: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
+    return Branch(record.name, fields) if type(record) is Branch else fields
+
+
 def field_reader(record: TypeShape, wanted: Field) -> Convert:
     """Return a function that reads a field of another version from a value of the shape `record`."""
     default, found = record.default_of(wanted), record.counterpart(wanted)
@@ -238,6 +266,9 @@ def field_reader(record: TypeShape, wanted: Field) -> Convert:
     name, convert = found.name, conversion(found.shape, wanted.shape)
     if convert is None:
         return lambda value: value.get(name, default)
+    if found.message and wanted.shape.kind == "array" != found.shape.kind:
+        absent = found.default  # Protobuf does not store it
+        return lambda value: [] if (item := value.get(name)) in (None, absent) else convert(item)
     return lambda value: None if (item := value.get(name, default)) is None else convert(item)
 
 

@@ -99,6 +99,7 @@ class TopicView:
     def table(self) -> Any:
         """Return all selected records as one table."""
         parts = list(self._parts())
+        self._find_schemas(parts)
         if self._latest:
             newest = self._newest(parts)
             parts = [kept for part in parts if (kept := _only(part, newest))]
@@ -111,6 +112,7 @@ class TopicView:
 
         The topic is read more than once, because a reader must declare its schema before the first row.
         """
+        self._find_schemas(self._parts())
         newest = self._newest(self._parts()) if self._latest else None
         if self._value == "json":
             for part in self._parts():
@@ -119,10 +121,16 @@ class TopicView:
         schema = self._flat(self._joined([]), []).schema
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
 
+    def _find_schemas(self, parts: Iterable[Columns]) -> None:
+        """Find all registered schemas first, because a late one may add or widen columns."""
+        for part in parts if self._registered else ():
+            self._registered.observe(part)
+
     def _newest(self, parts: Iterable[Columns]) -> Newest:
         latest = LatestRecords(self._partitions)
         for part in parts:
-            latest.add(part, [value is not None for value in part.values or ()])
+            identities = self._registered.identities(part) if self._registered else None
+            latest.add(part, [value is not None for value in part.values or ()], identities=identities)
         return {
             partition: {offset for offset, _, _, has_value in entries if has_value}
             for partition, entries in latest.by_partition()

@@ -17,6 +17,7 @@ from itertools import repeat
 from typing import Any, Final
 
 from fastavro import parse_schema, schemaless_reader, schemaless_writer
+from fastavro.read import LOGICAL_READERS
 
 from streamlog.runtime import SystemRandom
 from streamlog.runtime.http_server import require
@@ -32,6 +33,7 @@ from streamlog.schemas.formats.avro_names import (
 from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar_shape
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
+from streamlog.values.branches import with_branches
 from streamlog.values.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, TypeShape, either
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
@@ -40,6 +42,23 @@ _OWN_NAME: Final = f"marker_{_MARKER.hex()}"
 _SHALLOW_BYTES: Final = 200
 """The size up to which recursive data cannot be nested deeply enough to overflow the C stack."""
 _STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]|\\.)*"?)|//[^\n]*|/\*.*?(?:\*/|$)', re.DOTALL)
+_LENIENT: Final = "streamlog-lenient-"
+"""The prefix of the logical types whose readers return a value as stored if they cannot convert it."""
+
+
+def _lenient(read: Callable[..., Any]) -> Callable[..., Any]:
+    def lenient(stored: Any, *schemas: Any) -> Any:
+        try:
+            return read(stored, *schemas)
+        except (OverflowError, ValueError):
+            return stored
+
+    return lenient
+
+
+LOGICAL_READERS.update(
+    {name.replace("-", f"-{_LENIENT}", 1): _lenient(read) for name, read in LOGICAL_READERS.items()}
+)
 
 
 class AvroSchema(Parsed, Codec):
@@ -66,6 +85,8 @@ class AvroSchema(Parsed, Codec):
             self._check_definition(definition)
         nesting = Nesting(self.root, self.named)
         self._is_recursive, self._nested = nesting.is_recursive, nesting.schema
+        self._ambiguous = frozenset(nesting.ambiguous)
+        self.has_ambiguous_unions = bool(self._ambiguous)
         self._is_record = isinstance(self._nested, dict) and self._nested["type"] == "record"
         self._for_reading = _parsed(self._nested)
         self._checkers = Checkers(self.named)
@@ -162,14 +183,28 @@ class AvroSchema(Parsed, Codec):
         """Decode a value. `reader` is the `for_resolution` of a schema to convert it to.
 
         If `has_names` is true, a record in a union is returned as a tuple of its name and its fields.
+        A value of a logical type that Python cannot represent, such as the year 10000, is returned as stored.
         """
+        with_names = has_names or self.has_ambiguous_unions
+        try:
+            value = self._read(self._for_reading, data, start, reader, with_names)
+        except (OverflowError, ValueError):
+            value = self._read(self._for_lenient_reading, data, start, reader, with_names)
+            self.has_read_raw_values = True
+        return with_branches(value, self._ambiguous) if with_names and not has_names else value
+
+    @cached_property
+    def _for_lenient_reading(self) -> Any:
+        return _parsed(Nesting(self.root, self.named, prefix=_LENIENT).schema)
+
+    def _read(self, schema: Any, data: bytes, start: int, reader: Any, has_names: bool) -> Any:
         buffer = BytesIO(data)
         buffer.seek(start)
         read: Callable[..., Any] = schemaless_reader
         if self._is_recursive and len(data) > _SHALLOW_BYTES:
             read = import_module("fastavro._read_py").schemaless_reader  # it raises RecursionError
         try:
-            value = read(buffer, self._for_reading, reader, has_names)
+            value = read(buffer, schema, reader, has_names)
         except (EOFError, IndexError, StopIteration, MemoryError):
             raise ValueError("the data is truncated, or was not written with this schema") from None
         if buffer.tell() != len(data):
@@ -182,7 +217,7 @@ class AvroSchema(Parsed, Codec):
         return _parsed(Nesting(self.root, self.named, defaults=True).schema)
 
     def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
-        if self._is_recursive or len(column) < 4:
+        if self._is_recursive or self._ambiguous or len(column) < 4:
             return super().decode_all(column, start, is_typed)
         if start not in self._for_columns:
             marker = {"type": "fixed", "name": _OWN_NAME, "size": len(_MARKER) + start}

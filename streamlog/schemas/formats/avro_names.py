@@ -108,23 +108,43 @@ def branch_name(node: Any) -> str:
     return name
 
 
+def ambiguous_records(union: list[Any], named: Named) -> set[str]:
+    """Return the records of a union whose values could also be taken for another branch."""
+    fields = {
+        node: {field["name"] for field in named[node]["fields"]}
+        for node in union
+        if isinstance(node, str) and node in named and named[node]["type"] == "record"
+    }
+    if "map" in map(branch_name, union):
+        return set(fields)
+    return {name for name, own in fields.items() if sum(own <= other for other in fields.values()) > 1}
+
+
 class Nesting:
     """Builds the nested form of a node, in which each named type is defined where it is first used.
 
     Attributes:
         schema: The nested form.
         is_recursive: Whether a record contains itself.
+        ambiguous: The `ambiguous_records` of all unions.
     """
 
-    def __init__(self, node: Any, named: Named, *, logical: bool = True, defaults: bool = False) -> None:
-        """Keep the logical types if `logical` is true, and the defaults of fields if `defaults` is."""
-        self._named, self._logical, self._defaults = named, logical, defaults
+    def __init__(
+        self, node: Any, named: Named, *, logical: bool = True, defaults: bool = False, prefix: str = ""
+    ) -> None:
+        """Keep the logical types if `logical` is true, and the defaults of fields if `defaults` is.
+
+        `prefix` is added to the logical types of primitives.
+        """
+        self._named, self._logical, self._defaults, self._prefix = named, logical, defaults, prefix
+        self.ambiguous: set[str] = set()
         self._is_open: dict[str, bool] = {}
         self.is_recursive = False
         self.schema = self._nested(node)
 
     def _nested(self, node: Any) -> Any:
         if isinstance(node, list):
+            self.ambiguous |= ambiguous_records(node, self._named)
             return [self._nested(branch) for branch in node]
         if isinstance(node, str) and (node in PRIMITIVES or node in self._is_open):
             self.is_recursive |= self._is_open.get(node, False)
@@ -134,6 +154,8 @@ class Nesting:
         nested = {key: value for key, value in definition.items() if key in kept}
         kind = definition["type"]
         if kind in PRIMITIVES:
+            if self._prefix and "logicalType" in nested:
+                nested["logicalType"] = f"{self._prefix}{nested['logicalType']}"
             return nested if "logicalType" in nested else kind
         if kind in _CHILD:
             return {"type": kind, _CHILD[kind]: self._nested(definition[_CHILD[kind]])}

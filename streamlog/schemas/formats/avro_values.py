@@ -7,6 +7,7 @@ the branch of each union, which they pass on as a `(name, value)` tuple.
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
@@ -16,8 +17,9 @@ from typing import Any, Final
 from uuid import UUID
 
 from streamlog.errors.wording import closest
-from streamlog.schemas.formats.avro_names import Named, branch_name, definition_of
+from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
 from streamlog.schemas.instances import fields_of_instance
+from streamlog.values.branches import Branch
 from streamlog.values.numbers import NON_FINITE
 from streamlog.values.shapes import Convert, Misfit, TypeShape, from_json, unexpected
 from streamlog.values.times import EPOCH
@@ -331,6 +333,10 @@ class Checkers:
         is_nullable = "null" in branches
         others = [(name, check) for name, check in branches.items() if name != "null"]
         by_class = {name.rpartition(".")[2]: name for name in branches if name in self._named}
+        fields = {
+            name: {field["name"] for field in self._named[name]["fields"]}
+            for name in ambiguous_records(nodes, self._named)
+        }
 
         def check_union(value: Any) -> tuple[str, Any]:
             if value is None and is_nullable:
@@ -342,17 +348,43 @@ class Checkers:
                     pass  # it may be an array of two strings
             if len(others) == 1:
                 return others[0][0], others[0][1](value)
-            if (own := by_class.get(type(value).__name__)) is not None:
+            if type(value) is Branch:
+                own = value.name if value.name in branches else by_class.get(value.name.rpartition(".")[2])
+            else:
+                own = by_class.get(type(value).__name__)
+            if own is not None:
                 return own, branches[own](value)
             deepest = unexpected(" or ".join(branches), value)
             for name, check in others:
                 try:
-                    return name, check(value)
+                    checked = check(value)
                 except Misfit as error:
                     deepest = error if len(error.path) > len(deepest.path) else deepest
+                    continue
+                if name in fields and type(value) is dict:
+                    _warn_if_ambiguous(name, value, fields, branches)
+                return name, checked
             raise deepest
 
         return check_union
+
+
+def _warn_if_ambiguous(
+    chosen: str, value: dict[str, Any], fields: dict[str, set[str]], branches: dict[str, Convert]
+) -> None:
+    """Warn if another record of a union fits a value as well as the chosen one, and stop checking the latter."""
+    for other in [name for name, own in fields.items() if name != chosen and own == value.keys()]:
+        try:
+            branches[other](value)
+        except Misfit:
+            continue
+        fields.pop(chosen, None)
+        warnings.warn(
+            f"a dict fits both {chosen} and {other} in an Avro union, and is written as {chosen}; to choose, "
+            f"pass a tuple such as ({other!r}, fields)",
+            stacklevel=1,
+        )
+        return
 
 
 class JsonCheckers(Checkers):

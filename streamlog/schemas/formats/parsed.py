@@ -20,6 +20,11 @@ Dependencies = tuple[tuple[str, str], ...]
 class Codec:
     """Converts the values of one type. The bytes exclude the schema id and Protobuf's message indexes."""
 
+    has_ambiguous_unions = False
+    """Whether a union has a record whose fields fit another branch too. Its values are decoded as `Branch`."""
+    has_read_raw_values = False
+    """Whether a time that Python cannot represent has been decoded, as the integer that was stored."""
+
     @property
     def shape(self) -> TypeShape:
         """The type of the values."""

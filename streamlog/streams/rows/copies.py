@@ -20,6 +20,7 @@ from streamlog.streams.rows.batch import RowBatch, types_in
 from streamlog.streams.rows.classes import contents_of, field_names, is_supported, rebuild
 from streamlog.streams.rows.type_tags import IMMUTABLE
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.branches import Branch
 from streamlog.values.foreign_types import is_pydantic
 
 F = TypeVar("F")
@@ -96,7 +97,7 @@ def _of_cyclic(value: Value) -> Value:
 
 
 _BUILTIN: Final[dict[type, Copier]] = {
-    **dict.fromkeys((dict, defaultdict, OrderedDict, Counter), _of_dict),
+    **dict.fromkeys((dict, Branch, defaultdict, OrderedDict, Counter), _of_dict),
     **dict.fromkeys((list, tuple), _of_sequence),
     set: set.copy,
     deque: lambda value: deque(map(_nested, value), value.maxlen),

@@ -28,6 +28,7 @@ import msgspec
 
 from streamlog.streams.rows.classes import contents_of, find_class, is_supported, name_of, rebuild
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.branches import Branch
 from streamlog.values.foreign_types import is_numpy, is_pydantic
 
 SUPPORTED: Final = (
@@ -132,6 +133,8 @@ class Tagger:
             if value.default_factory not in _NAMES:
                 raise TypeError("the factory of a defaultdict must be a built-in type, such as int or list")
             return ["defaultdict", _NAMES[value.default_factory], *self._tagged_items(value)]
+        if kind is Branch:
+            return ["branch", value.name, *self._tagged_items(value)]
         if kind is deque:
             return ["deque", value.maxlen, *map(self.tagged, value)]
         if is_numpy(value) and kind.__module__ == "numpy":
@@ -179,6 +182,8 @@ class Tagger:
         first = next(values)
         if tag == "defaultdict":
             return defaultdict(_FACTORIES[first], zip(values, values, strict=True))
+        if tag == "branch":
+            return Branch(first, zip(values, values, strict=True))
         if tag == "deque":
             return deque(values, first)
         if tag not in ("class", "model"):

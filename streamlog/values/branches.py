@@ -1,0 +1,35 @@
+"""The value of a record in a union, if its fields do not show which record it is."""
+
+from __future__ import annotations
+
+from typing import Any
+
+
+class Branch(dict[str, Any]):
+    """A dict that is written back as the record that it was read from.
+
+    Attributes:
+        name: The full name of the record.
+    """
+
+    __slots__ = ("name",)
+
+    def __init__(self, name: str, fields: Any = ()) -> None:
+        super().__init__(fields)
+        self.name = name
+
+    def copy(self) -> Branch:
+        return Branch(self.name, self)
+
+    def __or__(self, other: Any) -> Branch:  # type: ignore[override]
+        return Branch(self.name, {**self, **other})
+
+
+def with_branches(value: Any, names: frozenset[str]) -> Any:
+    """Replace each `(name, value)` tuple with a `Branch` if it has one of the names, or else with its value."""
+    if type(value) is tuple:
+        name, inner = value[0], with_branches(value[1], names)
+        return Branch(name, inner) if name in names else inner
+    if type(value) is dict:
+        return {key: with_branches(item, names) for key, item in value.items()}
+    return [with_branches(item, names) for item in value] if type(value) is list else value
