@@ -101,7 +101,7 @@ def _search(
     return None
 
 
-def uncounted(conversion: str, count: int) -> int:
+def uncounted(conversion: Hashable, count: int) -> int:
     """Return how many of `count` failures in the current block go beyond those of earlier evaluations."""
     trace = _trace.get()
     if trace is None or trace.origin is None:

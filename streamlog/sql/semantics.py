@@ -7,6 +7,8 @@ Version   Changes
           The key formats JSON and DELIMITED differ from the default format.
           Windows use a column named `rowtime`, and CSV column types are applied.
           Quotients and some functions have other types or spellings; see `functions.first_version`.
+3         DATE + INTERVAL is a DATE or a TIMESTAMP instead of ANY.
+          JSON values that a query does not change keep their bytes.
 """
 
 from __future__ import annotations
@@ -19,16 +21,25 @@ from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import changed
 
 FIRST_SEMANTICS: Final = 1
-SEMANTICS: Final = 2
+SECOND_SEMANTICS: Final = 2
+SEMANTICS: Final = 3
 """The version for new definitions, and for queries that are not stored."""
 
 
 def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     """Rewrite a stored query so that it computes the types that its state was built with."""
-    if semantics > FIRST_SEMANTICS:
-        return query
-    rewritten: syntax.Query = changed(query, _as_first_version)
-    return rewritten
+    if semantics <= SECOND_SEMANTICS:
+        query = changed(query, _with_untyped_dates)
+    if semantics == FIRST_SEMANTICS:
+        query = changed(query, _as_first_version)
+    return query
+
+
+def _with_untyped_dates(node: syntax.Node) -> syntax.Node | None:
+    if isinstance(node, syntax.Binary) and node.operator in ("+", "-"):
+        left, right = changed((node.left, node.right), _with_untyped_dates)
+        return replace(node, left=left, right=right, is_first_version=True)
+    return None
 
 
 def _as_first_version(node: syntax.Node) -> syntax.Node | None:

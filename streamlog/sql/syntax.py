@@ -61,7 +61,7 @@ class Binary(Node, frozen=True):
     left: Expression
     right: Expression
     is_first_version: bool = False
-    """Whether the node belongs to a query that was stored with the first version of the rules."""
+    """Whether the node belongs to a query that was stored with the first rule for its operator."""
 
 
 class Between(Node, frozen=True):

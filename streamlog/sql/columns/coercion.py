@@ -13,6 +13,8 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
@@ -26,6 +28,9 @@ from streamlog.sql.functions.types import (
     TIMESTAMP,
     SqlType,
     cast,
+    common,
+    needs_promotion,
+    promoted,
     text_of,
     type_of_value,
 )
@@ -57,6 +62,13 @@ _COMBINE_ARGUMENTS: Final = frozenset(
     }
 )  # fmt: skip
 """The functions that compare their arguments or choose between them."""
+_FIRST_CHOICE: Final = {
+    "IF": 1,
+    **dict.fromkeys(
+        ("COALESCE", "IFNULL", "GREATEST", "LEAST", "ARRAY_CONCAT", "ARRAY_UNION", "MAP_UNION"), 0
+    ),
+}
+"""For those whose result has the common type of several arguments, the position of the first."""
 
 
 class Coercion:
@@ -85,6 +97,17 @@ class Coercion:
             if operand.type.contains("DOUBLE") or isinstance(node, syntax.Lambda)
             else operand
             for node, operand in zip(nodes, operands, strict=True)
+        ]
+
+    def alike(self, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
+        """Compile operands that share a result, such as the branches of CASE, as their common type."""
+        operands = self.together(nodes)
+        type, value = common(operand.type for operand in operands), self._compiler.value
+        return [
+            replace(operand, source=f"{value(promoted)}({operand.source}, {value(type)})", type=type)
+            if needs_promotion(operand.type, type)
+            else operand
+            for operand in operands
         ]
 
     def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[CompiledExpression]:
@@ -154,7 +177,11 @@ class Coercion:
     def arguments(self, function: str, nodes: Sequence[syntax.Expression]) -> list[CompiledExpression]:
         """Compile the arguments of a function."""
         if function in _COMBINE_ARGUMENTS:
-            arguments = self.together(nodes)
+            first = _FIRST_CHOICE.get(function)
+            if first is None:
+                arguments = self.together(nodes)
+            else:
+                arguments = [*map(self._compiler.compile, nodes[:first]), *self.alike(nodes[first:])]
             time = next((argument for argument in arguments if argument.type.name in TEMPORAL), None)
             if time is None or function not in ("GREATEST", "LEAST"):
                 return arguments

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
+from datetime import timedelta
 from decimal import Decimal
 from typing import Any, Final
 
@@ -40,10 +41,11 @@ from streamlog.sql.functions.operators import (
     is_in,
     item,
     like,
+    map_of,
     opposite,
-    without_null_key,
 )
 from streamlog.sql.functions.registry import PATTERN_FIRST, SYNONYMS, built_in_name, find_function
+from streamlog.sql.functions.timestamps import Months
 from streamlog.sql.functions.types import (
     ANY,
     BOOLEAN,
@@ -54,6 +56,7 @@ from streamlog.sql.functions.types import (
     cast,
     common,
     decimal_error,
+    promoted,
     type_of,
     type_of_arithmetic,
     type_of_decimal,
@@ -187,8 +190,14 @@ class Compiler:
             return self._made(both, call, BOOLEAN, makes_null=True)
         if sign == "||" or (sign == "+" and left.type == right.type == STRING):
             return self._made(both, call, STRING)
-        moving = type_of_moving(sign, left.type, right.type)
+        moves_date = sign in "+-" and {left.type.name, right.type.name} == {"DATE", "INTERVAL"}
+        is_in_days = moves_date and self._is_in_days(nodes[left.type.name == "DATE"])
+        moving = type_of_moving(sign, left.type, right.type, is_in_days)
         if moving is not None:
+            if moves_date and node.is_first_version:
+                moving = UNKNOWN
+            elif moves_date and not is_in_days:
+                call = f"{self.value(promoted)}({call('{}', '{}')}, {self.value(moving)})".format
             return self._made(both, call, moving, makes_null=True)
         if sign == "+" and {left.type.name, right.type.name} == {"STRING", ANY}:
             return self._made(both, call, UNKNOWN, makes_null=True)
@@ -207,6 +216,14 @@ class Compiler:
         ):
             made.source = fast
         return made
+
+    def _is_in_days(self, node: syntax.Expression) -> bool:
+        """Return whether an interval, or a factor of one, keeps to whole days or months for every row."""
+        if isinstance(value := self.constant(node), (timedelta, Months)):
+            return isinstance(value, Months) or not value % timedelta(days=1)
+        if isinstance(node, syntax.Binary) and node.operator in "+-*":
+            return self._is_in_days(node.left) and self._is_in_days(node.right)
+        return self.compile(node).type.name in _INTEGERS
 
     def _fast(
         self,
@@ -359,7 +376,7 @@ class Compiler:
                 )
             tests.append(self.compile(condition))
         nodes = [*(result for _, result in node.branches), node.otherwise or syntax.Literal(None)]
-        results = self.coercion.together(nodes)
+        results = self.coercion.alike(nodes)
         source = results[-1].source
         for test, found in reversed(list(zip(tests, results, strict=False))):
             source = f"({found.source} if {test.source} is True else {source})"
@@ -389,7 +406,7 @@ class Compiler:
         if self._locals:  # The value may be an element of an array that the enclosing call was given.
             names += [name for call in self._calls for name in columns_in(call, parameters)]
         columns = [self.scope.find(name) for name in names]
-        self._conversions.append(Conversion(node, [known.name for known in columns]))
+        self._conversions.append(Conversion(node, columns))
         return self._conversions[-1], "".join(f", {known.source}" for known in columns)
 
     def item(self, node: syntax.Item) -> CompiledExpression:
@@ -407,16 +424,16 @@ class Compiler:
         return CompiledExpression(f"{self.value(item)}({operand.source}, {self.value(name)})", type)
 
     def array(self, node: syntax.MakeArray) -> CompiledExpression:
-        made = self.coercion.together(node.values)
+        made = self.coercion.alike(node.values)
         source = "[" + ", ".join(argument.source for argument in made) + "]"
         return CompiledExpression(source, SqlType("ARRAY", common([argument.type for argument in made])))
 
     def map(self, node: syntax.MakeMap) -> CompiledExpression:
-        values = self.coercion.together([value for _, value in node.entries])
+        values = self.coercion.alike([value for _, value in node.entries])
         pairs = [(self.compile(key), value) for (key, _), value in zip(node.entries, values, strict=True)]
         source = "{" + ", ".join(f"{key.source}: {value.source}" for key, value in pairs) + "}"
         if any(key.has_null for key, _ in pairs):
-            source = f"{self.value(without_null_key)}({source})"
+            source = f"{self.value(map_of)}({source}.items())"
         return CompiledExpression(source, SqlType("MAP", common([value.type for _, value in pairs])))
 
     def struct(self, node: syntax.MakeStruct) -> CompiledExpression:

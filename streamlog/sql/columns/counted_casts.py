@@ -7,6 +7,7 @@ from functools import cached_property
 from typing import Any, Final
 
 from streamlog.sql import provenance, syntax
+from streamlog.sql.columns.scope import ScopeColumn
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.types import NESTED, SqlType, cast, loses_values, type_of
 from streamlog.sql.parsing.sql_text import written
@@ -21,9 +22,10 @@ PARSING_FUNCTIONS: Final = frozenset(
 class Conversion:
     """One cast or parsing function in a compiled loop."""
 
-    def __init__(self, node: syntax.Cast | syntax.Call, columns: Sequence[str]) -> None:
-        """Start counting. `columns` are the names of the columns that the converted value is computed from."""
-        self._node, self._columns = node, columns
+    def __init__(self, node: syntax.Cast | syntax.Call, columns: Sequence[ScopeColumn]) -> None:
+        """Start counting. `columns` are those that the converted value is computed from."""
+        self._node, self._columns = node, [column.name for column in columns]
+        self._types = tuple(column.type for column in columns)
         self.count = 0
         self._first: tuple[Any, Sequence[Any]] = (None, ())
 
@@ -60,7 +62,7 @@ class Conversion:
         count, (value, inputs), self.count = self.count, self._first, 0
         position = provenance.locate_row(dict(zip(self._columns, inputs, strict=True)))
         if position is not None:
-            count = provenance.uncounted(self._name, count)
+            count = provenance.uncounted((self._name, self._types), count)  # Each type has its own loop.
         report_nulls(self._name, count, value, position)
 
 

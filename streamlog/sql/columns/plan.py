@@ -1,13 +1,16 @@
 """Query plans and expression evaluation over column blocks, shared by all kinds of queries.
 
 Each expression is compiled once per combination of the actual column types in a block. For example, an
-integer column without NULLs is compared with Python's native operators.
+integer column without NULLs is compared with Python's native operators. If the values of an undeclared column
+differ in type, the block is split by type, so that a row's result never depends on the other rows.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
+from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
@@ -19,8 +22,8 @@ from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.membership import InSet, SetCompiler
 from streamlog.sql.columns.scope import CompiledExpression, Scope, ScopeColumn
 from streamlog.sql.columns.sort import representatives
-from streamlog.sql.columns.vectors import masked
-from streamlog.sql.formats.inference import exact_type
+from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, masked
+from streamlog.sql.formats.inference import actual_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
 from streamlog.sql.functions.registry import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
@@ -177,7 +180,16 @@ class ExpressionEvaluator:
         names = self.used_by(expression)
         if isinstance(expression, syntax.Name) and names:
             return block[names[0]]
-        types = {name: exact_type(representatives(block[name]), self._columns[name]) for name in names}
+        types, mixed = {}, []
+        for name in names:
+            expected = self._columns[name]
+            by_kind = {kind: actual_type(kind, expected) for kind in _kinds(block[name], expected)}
+            first, *others = set(by_kind.values()) or [expected]
+            types[name] = first, NoneType in by_kind
+            if others:
+                mixed.append(name)
+        if mixed:
+            return self._by_type(expression, block, count, mixed)
         key = (id(expression), tuple(types.values()))
         loop = self._loops.get(key)
         if loop is None:
@@ -192,6 +204,24 @@ class ExpressionEvaluator:
             at, width = expression.at, expression.width
             raise error_at(self._text, at, width, f"cannot evaluate this expression: {error}") from error
 
+    def _by_type(
+        self, expression: syntax.Expression, block: Mapping[str, Column], count: int, mixed: Sequence[str]
+    ) -> Column:
+        """Evaluate an expression separately for each combination of types in the `mixed` columns."""
+        parts: dict[tuple[SqlType, ...], list[int]] = {}
+        by_kinds: defaultdict[Any, list[int]] = defaultdict(list)
+        append_by_key(
+            by_kinds, list(zip(*(map(type, block[name]) for name in mixed), strict=True)), list(range(count))
+        )
+        for kinds, rows in by_kinds.items():
+            types = tuple(map(actual_type, kinds, map(self._columns.__getitem__, mixed)))
+            parts.setdefault(types, []).extend(rows)
+        results: list[SqlValue] = [None] * count
+        for rows in parts.values():
+            part = {name: list(map(block[name].__getitem__, rows)) for name in self.used_by(expression)}
+            deque(map(results.__setitem__, rows, self.compute(expression, part, len(rows))), 0)
+        return results
+
     def mask(self, condition: syntax.Expression, block: Mapping[str, Column], count: int) -> Column:
         """Evaluate a condition for each row of a block. A value that is not a boolean counts as false."""
         values = self.compute(condition, block, count)
@@ -203,6 +233,15 @@ class ExpressionEvaluator:
         compiler = SetCompiler(self.scope(types))
         compiled = compiler.compile(expression)
         return compiler.loop([self._variables[name] for name in names] or ["row"], compiled.source)
+
+
+def _kinds(column: Column, expected: SqlType) -> set[type]:
+    """Return the Python types in a column. In a DOUBLE column, integers may be reported as floats."""
+    if isinstance(column, range):
+        return {int}
+    if is_known_uniform(column):
+        return set(map(type, column[:1]))
+    return set(map(type, representatives(column) if expected.name in ("DOUBLE", "STRING") else column))
 
 
 class ResultColumn(msgspec.Struct):

@@ -4,8 +4,9 @@ A query that names an unknown column triggers a search for that name in the raw 
 records are decoded. If the name is one typing error away from a known column, a large topic is only spot-checked.
 The error message then says so, and a quoted name is always searched in full.
 
-`SELECT *` names no column, so `NewFields` inspects the records that the query reads anyway. It also notices
-fractions in a column of integers, which change the meaning of division. In both cases the query runs again.
+`SELECT *` names no column, so `NewFields` inspects the records that the query reads anyway, and the query
+runs again if it finds any. A fraction in a column of integers changes the meaning of division, so a query that
+divides looks for one in all records first, whichever of them it selects.
 """
 
 from __future__ import annotations
@@ -29,8 +30,9 @@ from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.execution import warn
 from streamlog.sql.formats.column_decoders import can_be_field
 from streamlog.sql.formats.inference import WHOLE
+from streamlog.sql.formats.value_formats import JsonValues
+from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.parsing.tree_transforms import parts_of
-from streamlog.sql.typedefs import Block
 
 T = TypeVar("T")
 SEARCHED_MAX: Final = 100_000
@@ -168,19 +170,42 @@ def _candidates(parts: Iterable[Columns], name: str) -> Iterator[Columns]:
             )
 
 
+def find_fractions(topic: TopicSource, query: syntax.Query) -> None:
+    """Widen the sampled columns of integers that a query may divide, if any record has a fraction in them."""
+    parts = list(parts_of(query)) if topic.is_sample else []
+    operands = [
+        (part.left, part.right) for part in parts if isinstance(part, syntax.Binary) and part.operator == "/"
+    ]
+    named = {part.name.upper() for part in parts if isinstance(part, syntax.Name)}
+    names = [name for name, type in topic.inferred_fields.items() if type == WHOLE and name.upper() in named]
+    if not names or all(
+        any(type(getattr(node, "value", None)) is float for node in pair) for pair in operands
+    ):
+        return
+    decoder = JsonValues(dict.fromkeys(names, UNKNOWN))
+    with topic.consumer() as consumer:
+        consumer.assign(_partitions(topic))
+        for part in read_ranges(consumer, dict.fromkeys(_partitions(topic), EVERYTHING), {"value"}):
+            columns = zip(names, decoder.read(part, names, lambda *_: None), strict=True)
+            found = {
+                name: 0.5 for name, column in columns if float in set(map(type, representatives(column)))
+            }
+            if found:
+                topic.widen([Columns(topic.name, 0, range(1), values=[msgspec.json.encode(found)])])
+                names = [name for name in names if name not in found]
+            if not names:
+                return
+
+
 class NewFields:
-    """A collector of the fields and fractions that a query reads but that the topic's sample lacked."""
+    """A collector of the fields that a query reads but that the topic's sample lacked."""
 
     def __init__(self, topic: TopicSource, query: syntax.Query) -> None:
         self._topic = topic
-        parts = list(parts_of(query))
         self.has_star = any(
-            isinstance(part, syntax.Selected) and isinstance(part.expression, syntax.Star) for part in parts
+            isinstance(part, syntax.Selected) and isinstance(part.expression, syntax.Star)
+            for part in parts_of(query)
         )
-        divides = any(isinstance(part, syntax.Binary) and part.operator == "/" for part in parts)
-        self._integers = {name for name, type in topic.inferred_fields.items() if divides and type == WHOLE}
-        """The columns whose division truncates unless they turn out to have a fractional value."""
-        self._fractions: dict[str, float] = {}
         self._known = set(topic.inferred_fields)
         self._new: dict[tuple[str, bytes], Columns] = {}
         """An example record for each new field and each first byte of its value, which indicates the type."""
@@ -206,12 +231,6 @@ class NewFields:
                     if (kind := (name, bytes(row[name])[:1])) not in self._new:
                         self._new[kind] = part.between(index, index + 1)
 
-    def inspect_columns(self, block: Block) -> None:
-        """Collect the fractions in columns that seemed to be integers."""
-        for name in self._integers.intersection(block):
-            if float in set(map(type, representatives(block[name]))):
-                self._fractions[name] = 0.5
-
     def _has_only_known_fields(self, values: Iterable[bytes]) -> bool:
         if self._check is None:
             names = {f"f{number}": name for number, name in enumerate(filter(can_be_field, self._known))}
@@ -234,8 +253,4 @@ class NewFields:
                 "are missing from its first records. Select them by name, or select rowvalue"
             )
             warn([ResultWarning(message, len(self._names))])
-        if self._fractions:
-            examples.append(
-                Columns(self._topic.name, 0, range(1), values=[msgspec.json.encode(self._fractions)])
-            )
         return bool(examples) and self._topic.widen(examples)

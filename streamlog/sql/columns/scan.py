@@ -90,13 +90,7 @@ class Scan:
                     new_fields.inspect(part)
                 yield part
 
-        for count, block in self._topic.blocks(names, read=read):
-            yield count, self._inspected(block)
-
-    def _inspected(self, block: Block) -> Block:
-        if self._new_fields is not None:
-            self._new_fields.inspect_columns(block)
-        return block
+        return self._topic.blocks(names, read=read)
 
     def _prefiltered(
         self, parts: Iterator[Columns], names: Sequence[str], select: Select
@@ -104,7 +98,7 @@ class Scan:
         """Yield the records that satisfy a condition, or all records once it has proved to match many."""
         seen = kept = 0
         for part in parts:
-            matches = selected(part, select(self._inspected(self._topic.block(part, names)), len(part)))
+            matches = selected(part, select(self._topic.block(part, names), len(part)))
             seen, kept = seen + len(part), kept + len(matches)
             if len(matches):
                 yield matches

@@ -14,7 +14,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from datetime import date, timedelta
-from decimal import Decimal
+from decimal import Decimal, localcontext
 from typing import Any, Final
 
 import msgspec
@@ -30,6 +30,7 @@ from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
 from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import col
+from streamlog.values.numbers import EXACT
 
 
 class WindowPartition(msgspec.Struct):
@@ -165,7 +166,8 @@ def frames_of(node: syntax.Over, part: WindowPartition) -> list[tuple[int, int]]
         ]
     ends = dict(zip(part.peers, range(1, count + 1), strict=True))  # The end of each peer group.
     if node.span is not None:
-        return _ranges(node.span, node.order_by[0].is_descending, part, ends)
+        with localcontext(EXACT):
+            return _ranges(node.span, node.order_by[0].is_descending, part, ends)
     return [(0, ends[first]) for first in part.peers]
 
 

@@ -135,9 +135,11 @@ def json_or_string(data: bytes | None, is_exact: bool = False) -> SqlValue:
 
 def conformed(column: Column, type: SqlType) -> Column:
     """Cast values to a declared type. Return `column` itself if they all have that type."""
-    if type.name == ANY or set(map(_type_of, column)) <= {_PYTHON.get(type.name), NoneType}:
+    kind = _PYTHON.get(type.name)
+    if type.name == ANY or set(map(_type_of, column)) <= {kind, NoneType}:
         return column
-    return [cast(value, type) for value in column]
+    kind = None if kind is float else kind  # The cast makes all NaNs one object.
+    return [value if _type_of(value) is kind else cast(value, type) for value in column]
 
 
 def identifying(column: Column, to: SqlType) -> Column:

@@ -1,4 +1,4 @@
-"""Infer the columns of an undeclared topic from its records, and the actual types of a decoded block."""
+"""Infer the columns of an undeclared topic from its records, and the actual types of its values."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ from streamlog.sql.functions.types import (
     DATE,
     DECIMAL,
     DOUBLE,
-    MOMENTS,
     STRING,
     TEMPORAL,
     TIME,
     TIMESTAMP,
     UNKNOWN,
     SqlType,
+    either,
     type_of_value,
 )
 from streamlog.sql.semantics import FIRST_SEMANTICS
-from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -166,23 +166,13 @@ def _widened(known: SqlType | None, value: SqlValue) -> SqlType | None:
     found = WHOLE if type(value) is int else _KINDS.get(type(value)) or type_of_value(value)
     if known is None or known == found:
         return found
-    if known.is_number and found.is_number:
-        return DECIMAL if DOUBLE not in (known, found) else DOUBLE
-    return TIMESTAMP if known.name in MOMENTS and found.name in MOMENTS else UNKNOWN
+    return either(known, found)
 
 
-def exact_type(column: Column, expected: SqlType) -> tuple[SqlType, bool]:
-    """Return the actual type of a column in one block, and whether the column contains NULL."""
-    if isinstance(column, range):
-        return BIGINT, False
-    kinds = set(map(type, column))
-    has_null = NoneType in kinds
-    kinds.discard(NoneType)
-    if len(kinds) == 2 and int in kinds and not kinds.isdisjoint((float, Decimal)):
-        kinds.discard(int)
-    found = _KINDS.get(kinds.pop(), UNKNOWN) if len(kinds) == 1 else UNKNOWN
-    if found.name == expected.name or (found is BIGINT and expected.name in ("DOUBLE", "DECIMAL")):
-        return expected, has_null  # In a DOUBLE column, 5 is treated as 5.0.
-    if found.is_number and expected.is_from_text:
-        return replace(found, is_from_text=True), has_null
-    return found, has_null
+def actual_type(kind: type, expected: SqlType) -> SqlType:
+    """Return the type that a value of a Python type has in a column. No other row has a say in it."""
+    expected = BIGINT if expected.name == "INTEGER" else expected
+    found = expected if kind is NoneType else _KINDS.get(kind, UNKNOWN)
+    if found.name == expected.name or (found is BIGINT and expected.is_number):
+        return expected  # In a DOUBLE column, 5 is treated as 5.0.
+    return replace(found, is_from_text=True) if found.is_number and expected.is_from_text else found

@@ -19,7 +19,16 @@ from streamlog.sql.functions import accumulators
 from streamlog.sql.functions.identity import unique
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.signatures import TypeRule, first_type
-from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.types import (
+    BIGINT,
+    BOOLEAN,
+    DIGITS_MAX,
+    DOUBLE,
+    STRING,
+    UNKNOWN,
+    SqlType,
+    unbounded,
+)
 from streamlog.sql.provenance import locate
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import col
@@ -103,7 +112,7 @@ def _sum_type(types: Sequence[SqlType]) -> SqlType:
     type = types[0]
     if type.name == "DECIMAL" and type.precision is not None:
         return SqlType("DECIMAL", precision=max(DIGITS_MAX, type.precision), scale=type.scale)
-    return BIGINT if type.name == "BOOLEAN" else type
+    return BIGINT if type.name == "BOOLEAN" else unbounded(type)
 
 
 def _list(types: Sequence[SqlType]) -> SqlType:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from streamlog.errors import SqlError
 from streamlog.sql.functions.limits import Budget, check_elements, counting_steps
 from streamlog.sql.functions.numeric import nan_last
+from streamlog.sql.functions.operators import map_of
 from streamlog.sql.functions.signatures import (
     STRING_ARRAY,
     Definitions,
@@ -163,9 +164,7 @@ FUNCTIONS: Final[Definitions] = {
     "ENTRIES": (_entries, _entries_type),
     "GENERATE_SERIES": (_series, _series_type),
     "AS_MAP": (
-        lambda keys, values: {
-            key: value for key, value in zip(keys, values, strict=False) if key is not None
-        },
+        lambda keys, values: map_of(zip(keys, values, strict=False)),
         lambda types: SqlType("MAP", element_type(types[1:])),
     ),
     "MAP_KEYS": (lambda mapping: list(mapping), STRING_ARRAY),

@@ -12,7 +12,7 @@ from streamlog.sql.functions.operators import OPERATORS
 from streamlog.sql.functions.signatures import Definitions, Implementation, first_type
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, DIGITS_MAX, DOUBLE, INTEGER, SqlType, common
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.numbers import EXACT
+from streamlog.values.numbers import EXACT, PRECISION_MAX
 
 _BIGINT_DIGITS: Final = 18
 _PLACES_MIN: Final = -400
@@ -61,18 +61,22 @@ def _to_integral(function: Callable[[SqlValue], int], rounding: str) -> Implemen
 
 
 def _type_with_carry(types: Sequence[SqlType]) -> SqlType:
-    """Return the argument's type. A DECIMAL gets one more digit, because 9.9 can round to 10."""
+    """Return the argument's type. A DECIMAL gets one more digit, because 9.9 can round to 10.
+
+    `DIGITS_MAX` is the precision of sums, and the limit of many other systems, so it does not grow.
+    """
     type = types[0]
-    if type.precision is None:
+    if type.precision is None or type.precision in (DIGITS_MAX, PRECISION_MAX):
         return type
-    return SqlType(type.name, precision=min(DIGITS_MAX, type.precision + 1), scale=type.scale)
+    return SqlType(type.name, precision=type.precision + 1, scale=type.scale)
 
 
 def _round_type(types: Sequence[SqlType]) -> SqlType:
     if len(types) > 1:
         return _type_with_carry(types)
     digits = (types[0].precision or 0) - (types[0].scale or 0)
-    return BIGINT if digits <= _BIGINT_DIGITS else SqlType("DECIMAL", precision=DIGITS_MAX, scale=0)
+    precision = DIGITS_MAX if digits <= DIGITS_MAX else min(PRECISION_MAX, digits + 1)
+    return BIGINT if digits <= _BIGINT_DIGITS else SqlType("DECIMAL", precision=precision, scale=0)
 
 
 def _log(base_or_value: SqlValue, value: SqlValue = None) -> float:

@@ -6,7 +6,7 @@ Operands are never None unless a function explicitly handles NULL.
 from __future__ import annotations
 
 import operator
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from datetime import date, datetime, time, timedelta
 from decimal import ROUND_DOWN, Context, Decimal
 from typing import Any, Final
@@ -243,10 +243,9 @@ def like(
     return None if found is None else (found.fullmatch(text) is None) is is_not
 
 
-def without_null_key(entries: dict[SqlValue, SqlValue]) -> dict[SqlValue, SqlValue]:
-    """Remove the entry of a new map whose key is NULL, which JSON cannot represent."""
-    entries.pop(None, None)
-    return entries
+def map_of(entries: Iterable[tuple[SqlValue, SqlValue]]) -> dict[SqlValue, SqlValue]:
+    """Create a map. JSON has no null keys, so NULL becomes 'null', as ksqlDB writes it."""
+    return {"null" if key is None else key: value for key, value in entries}
 
 
 def item(holder: SqlValue, index: SqlValue) -> SqlValue:

@@ -29,7 +29,7 @@ from streamlog.sql.functions import (
     urls,
 )
 from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
-from streamlog.sql.functions.types import BIGINT, BYTES, INTEGER, UNKNOWN, SqlType
+from streamlog.sql.functions.types import BIGINT, BYTES, UNKNOWN, SqlType
 
 
 class ScalarFunction(msgspec.Struct, frozen=True):
@@ -231,7 +231,7 @@ def find_function(
     call, rule = function.call, function.type
     is_built_in = function is _BUILT_IN.get(function.name)
     is_rounded = is_built_in and function.name == "ROUND" and len(arguments) == 2
-    if is_rounded and (is_first_version or arguments[0] not in (INTEGER, BIGINT)):
+    if is_rounded and (is_first_version or not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)):
         call = _ROUND_TO_DOUBLE
     if is_built_in and is_first_version:
         type = first_version.RESULT_TYPES.get(function.name, rule)(arguments)

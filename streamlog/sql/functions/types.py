@@ -18,6 +18,7 @@ from functools import lru_cache, reduce
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
@@ -55,6 +56,8 @@ class SqlType(msgspec.Struct, frozen=True):
     """Whether this BIGINT was inferred from the integers seen so far, so other values may be fractional."""
     is_from_text: bool = False
     """Whether this number, date or time was read from a CSV cell. It can then also be used as a string."""
+    may_overflow: bool = False
+    """Whether this INTEGER is a result of arithmetic, which is exact even if it needs more than 32 bits."""
 
     def __str__(self) -> str:
         if self.element is None and not self.fields and self.precision is None:
@@ -154,19 +157,6 @@ def type_of_decimal(value: Decimal) -> SqlType:
     return SqlType("DECIMAL", precision=max(0, value.adjusted() + 1) + scale or 1, scale=scale)
 
 
-def wider(left: SqlType, right: SqlType) -> SqlType:
-    """Return a numeric type that can hold both types, or ANY if either is not numeric."""
-    if _are_exact(left, right) and left != right:
-        both = _digits_of(left), _digits_of(right)
-        return DECIMAL if None in both else _decimal(*map(max, *both))
-    if left.is_number and right.is_number:
-        places = NUMBERS.index(left.name), NUMBERS.index(right.name)
-        return (
-            left if (places[0], left.may_have_fractions) >= (places[1], right.may_have_fractions) else right
-        )
-    return UNKNOWN
-
-
 DIGITS_MAX: Final = 38
 """The default precision of a DECIMAL, and the precision of sums. Operators can produce more digits."""
 
@@ -178,13 +168,18 @@ def type_of_arithmetic(sign: str, left: SqlType, right: SqlType) -> SqlType:
     """
     both = _digits_of(left), _digits_of(right)
     if not _are_exact(left, right) or None in both:
-        return wider(left, right)
+        return unbounded(either(left, right))
     (whole, scale), (other, more) = both
     if sign == "*":
         return _decimal(whole + other, scale + more)
     if sign == "/":
         return _decimal(whole + more, max(6, scale + other + more + 1))
     return _decimal(max(whole, other) + 1, max(scale, more))
+
+
+def unbounded(type: SqlType) -> SqlType:
+    """Return the type for results of arithmetic in a type."""
+    return replace(type, may_overflow=True) if type.name == "INTEGER" else type
 
 
 def _are_exact(left: SqlType, right: SqlType) -> bool:
@@ -207,29 +202,64 @@ def _decimal(whole: int, scale: int) -> SqlType:
 
 
 def common(types: Iterable[SqlType]) -> SqlType:
-    """Return a type that can hold a value of any of the given types."""
+    """Apply `either` to several types. ANY is ignored, because it is also the type of NULL."""
     known = list(dict.fromkeys(type for type in types if type.name != ANY))
-    return reduce(_either, known) if known else UNKNOWN
+    return reduce(either, known) if known else UNKNOWN
 
 
-def _either(left: SqlType, right: SqlType) -> SqlType:
-    if {left.name, right.name} == {"DATE", "TIMESTAMP"}:
-        return TIMESTAMP
+def either(left: SqlType, right: SqlType) -> SqlType:
+    """Return the common type of two, or ANY if they have none."""
     if left.name == right.name and left.name in TEMPORAL:
         return SqlType(left.name)
+    if left == right:
+        return left
+    if _are_exact(left, right):
+        both = _digits_of(left), _digits_of(right)
+        return DECIMAL if None in both else _decimal(*map(max, *both))
+    if left.is_number and right.is_number:
+        return max(
+            left,
+            right,
+            key=lambda type: (NUMBERS.index(type.name), type.may_have_fractions, type.may_overflow),
+        )
     if left.name == right.name and left.name in ("ARRAY", "MAP"):
-        return SqlType(left.name, _either(left.element or UNKNOWN, right.element or UNKNOWN))
-    return left if left == right else wider(left, right)
+        return SqlType(left.name, either(left.element or UNKNOWN, right.element or UNKNOWN))
+    if left.fields and [name for name, _ in left.fields] == [name for name, _ in right.fields]:
+        pairs = zip(left.fields, right.fields, strict=True)
+        return SqlType(
+            "STRUCT", fields=tuple((name, either(one, other)) for (name, one), (_, other) in pairs)
+        )
+    return TIMESTAMP if {left.name, right.name} == set(MOMENTS) else UNKNOWN
+
+
+def needs_promotion(type: SqlType, to: SqlType) -> bool:
+    """Return whether the values of a type differ from the same values in its common type with another."""
+    if type.element is not None and to.element is not None:
+        return needs_promotion(type.element, to.element)
+    if type.fields and to.fields:
+        pairs = zip(type.fields, to.fields, strict=True)
+        return any(needs_promotion(one, other) for (_, one), (_, other) in pairs)
+    return (type.name, to.name) in (("DECIMAL", "DOUBLE"), ("DATE", "TIMESTAMP"))
+
+
+def promoted(value: SqlValue, to: SqlType) -> SqlValue:
+    """Convert a value for which `needs_promotion` is true. Parts of other types stay as they are."""
+    if isinstance(value, list):
+        return [promoted(item, to.element or UNKNOWN) for item in value]
+    if isinstance(value, dict):
+        types = dict(to.fields)
+        return {name: promoted(item, to.element or types.get(name, UNKNOWN)) for name, item in value.items()}
+    return cast(value, to) if (type(value), to.name) in ((Decimal, "DOUBLE"), (date, "TIMESTAMP")) else value
 
 
 MOMENTS: Final = ("DATE", "TIMESTAMP")
 
 
-def type_of_moving(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
+def type_of_moving(sign: str, left: SqlType, right: SqlType, is_in_days: bool) -> SqlType | None:
     """Return the result type of date and time arithmetic, or None if the operation is not of that kind.
 
     For example, TIMESTAMP - TIMESTAMP is an INTERVAL, DATE - DATE is a number of days, TIMESTAMP + INTERVAL
-    is a TIMESTAMP, and DATE + 1 is a DATE.
+    is a TIMESTAMP, and DATE + 1 is a DATE. So is DATE + INTERVAL if the interval `is_in_days` or months.
     """
     names = (left.name, right.name)
     if sign in "*/" and "INTERVAL" in names:
@@ -239,7 +269,7 @@ def type_of_moving(sign: str, left: SqlType, right: SqlType) -> SqlType | None:
     if "INTERVAL" in names:
         other = left if right.name == "INTERVAL" else right
         if other.name == "DATE":
-            return UNKNOWN  # A date plus a few hours is a timestamp, not a date.
+            return DATE if is_in_days else TIMESTAMP
         return other if other.name in ("INTERVAL", "TIMESTAMP") else UNKNOWN
     if "TIMESTAMP" in names:
         return INTERVAL if sign == "-" else None

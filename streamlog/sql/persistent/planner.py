@@ -14,7 +14,7 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.rare_fields import with_rare_fields
+from streamlog.sql.columns.rare_fields import find_fractions, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -146,12 +146,14 @@ class Planner:
                 sides.append(self._side(text, node, query, before))
                 by_name.setdefault(node.name.upper(), replace(sides[-1], name=node.name))
         sources = [side.source for side in sides]
+        for source in sources if before is None else ():
+            find_fractions(source, query)
 
         def plan() -> Continuous:
             flat = None if is_nested else self._flat(text, query, sides, parameters)
             if flat is not None:
                 return flat
-            if before is not None and before.semantics != SEMANTICS:
+            if before is not None and before.semantics == FIRST_SEMANTICS:
                 message = f"{before.name} was created by an earlier version; DROP it to give it a query of this form"
                 raise error_at(text, query.at, query.width, message)
             return NestedQuery(
@@ -165,6 +167,7 @@ class Planner:
             if before is None or not sum(source.look_at_all() for source in sources):
                 raise
             persistent = plan()
+        persistent.semantics = SEMANTICS if before is None else before.semantics
         persistent.found = {
             side.source.name: as_text(found) for side in sides if (found := side.source.found)
         }
@@ -190,7 +193,7 @@ class Planner:
             joined = JoinedSources(text, query.joins, sides, parameters)
             joined.flow(Streams(self._cluster, "check"), [], keeps=False)
         except SqlError:
-            if tables[0].semantics != SEMANTICS:
+            if tables[0].semantics == FIRST_SEMANTICS:
                 raise
             return None
         return SimpleQuery(text, query, joined, parameters, tables[0].semantics)

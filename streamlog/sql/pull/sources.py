@@ -20,7 +20,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.membership import InSet, InValues
 from streamlog.sql.columns.plan import QueryInput
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.rare_fields import NewFields, find_unknown_column
+from streamlog.sql.columns.rare_fields import NewFields, find_fractions, find_unknown_column
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
@@ -199,6 +199,8 @@ class _Statement:
             self._sources[key] = (
                 context.planner.table(self._text, source) if stored is None else (stored, True)
             )
+            if isinstance(topic := self._sources[key][0], TopicSource):
+                find_fractions(topic, self._query)
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
             return table, is_table

@@ -13,7 +13,7 @@ from typing import Final
 
 from streamlog.sql.columns.ranges import Ranges
 from streamlog.sql.columns.sort import keys_of
-from streamlog.sql.functions.types import SqlType, wider
+from streamlog.sql.functions.types import SqlType, common, either, needs_promotion, promoted
 from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated
 from streamlog.sql.typedefs import Block, Column
 
@@ -39,10 +39,11 @@ class Subquery:
     def __init__(self, first: PullQuery, others: Sequence[tuple[str, PullQuery]]) -> None:
         """Combine `first` with each of `others`, given as the operation and a query with as many columns."""
         self._first, self._others = first, others
-        types = zip(first.types, *(other.types for _, other in others), strict=True)
+        types = list(zip(first.types, *(other.types for _, other in others), strict=True))
+        self._common = list(map(common, types))
         self.shown: Sequence[str] = first.names
         self.columns: Mapping[str, SqlType] = {
-            name: reduce(_common_type, some) for name, some in zip(first.names, types, strict=True)
+            name: reduce(either, some) for name, some in zip(first.names, types, strict=True)
         }
 
     def restrict(self, ranges: Mapping[str, Ranges]) -> None:
@@ -58,21 +59,30 @@ class Subquery:
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         read = names if self._streams else self.shown
         positions = [self.shown.index(name) for name in read]
-        chunks: Iterable[Chunk] = self._first.chunks(positions)
-        for kind, other in self._others:
+        chunks: Iterable[Chunk] = self._chunks(self._first, positions)
+        for kind, query in self._others:
+            other = self._chunks(query, positions)
             if kind in ("EXCEPT", "INTERSECT"):
-                left, right = _distinct(chunks, len(read)), _distinct(other.chunks(positions), len(read))
+                left, right = _distinct(chunks, len(read)), _distinct(other, len(read))
                 chunks = [_compared(left, right, keeps_common=kind == "INTERSECT")]
             else:
-                chunks = chain(chunks, other.chunks(positions))
+                chunks = chain(chunks, other)
                 chunks = [_distinct(chunks, len(read))] if kind == "UNION" else chunks
         for count, columns in chunks:
             block = dict(zip(read, columns, strict=True))
             yield count, {name: block[name] for name in names}
 
-
-def _common_type(left: SqlType, right: SqlType) -> SqlType:
-    return left if left == right else wider(left, right)
+    def _chunks(self, query: PullQuery, positions: Sequence[int]) -> Iterator[Chunk]:
+        """Yield the rows of one operand, with the values in the common types of all operands."""
+        pairs = [(query.types[position], self._common[position]) for position in positions]
+        for count, columns in query.chunks(positions):
+            yield (
+                count,
+                [
+                    [promoted(value, to) for value in column] if needs_promotion(type, to) else column
+                    for column, (type, to) in zip(columns, pairs, strict=True)
+                ],
+            )
 
 
 def _distinct(chunks: Iterable[Chunk], width: int) -> Chunk:

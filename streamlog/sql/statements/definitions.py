@@ -92,12 +92,11 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     if before is None:  # A replacement must read the same topics as the old query.
         refuse_loop(context, text, made, topic, persistent)
         _check_leftovers(context, text, made, topic, persistent.topics)
-    columns = exact_columns(persistent.columns, options)
-    if before is not None:
-        columns = _as_before(columns, before.declared.columns or {})
+    columns = _as_before(persistent.columns, {} if before is None else before.declared.columns or {})
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
         options["value_format"] = options.pop("format")
     keys = _declare_keys(context, text, made, persistent, options)
+    columns = exact_columns(columns, keys, options)
     selected = [column for column in columns if column in keys]
     if selected != keys:
         options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)

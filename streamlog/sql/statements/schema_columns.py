@@ -5,13 +5,14 @@ The columns are written into the stored statement, so a stream keeps them when i
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from streamlog.errors import IncompatibleSchemaError
 from streamlog.sql import syntax
-from streamlog.sql.functions.types import SqlType
+from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at, words_of
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.persistent.catalogue.declarations import Declaration
@@ -99,11 +100,28 @@ def _with_columns(create: str, columns: str, has_list: bool) -> str:
     return create[: word.at] + (f", {columns}" if has_list else f"({columns}) ") + create[word.at :]
 
 
-def exact_columns(columns: dict[str, SqlType], options: OptionValues) -> dict[str, SqlType]:
-    """Return the result columns of a query. With a schema, a column that has had only integers is a BIGINT."""
+def exact_columns(
+    columns: dict[str, SqlType], keys: Collection[str], options: OptionValues
+) -> dict[str, SqlType]:
+    """Return the result columns of a query. With a schema, a column that has had only integers is a BIGINT.
+
+    So is a computed INTEGER outside the key, because the schema would reject it once it exceeds 32 bits.
+    """
     if _format(options, "value") is None:
         return columns
-    return {name: replace(type, may_have_fractions=False) for name, type in columns.items()}
+    return {
+        name: replace(type if name in keys else _with_room(type), may_have_fractions=False)
+        for name, type in columns.items()
+    }
+
+
+def _with_room(type: SqlType) -> SqlType:
+    fields = tuple((name, _with_room(field)) for name, field in type.fields)
+    return (
+        BIGINT
+        if type.may_overflow
+        else replace(type, element=type.element and _with_room(type.element), fields=fields)
+    )
 
 
 def register_schemas(cluster: Cluster, text: str, node: syntax.Node, known: Declaration) -> None:

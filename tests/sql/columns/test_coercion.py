@@ -52,8 +52,8 @@ def test_greatest_and_least(cluster):
     assert both_ways(cluster, query) == [(date(2026, 2, 1), time(9))]
 
 
-def test_map_omits_a_null_key(cluster):
-    assert both_ways(cluster, "SELECT MAP(k := 1, 'a' := n) AS m FROM s") == [({"a": 2},)]
+def test_map_keeps_a_null_key(cluster):
+    assert both_ways(cluster, "SELECT MAP(k := 1, 'a' := n) AS m FROM s") == [({"null": 1, "a": 2},)]
 
 
 def test_concatenation_is_limited(cluster):

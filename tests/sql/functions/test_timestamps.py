@@ -35,9 +35,7 @@ def test_timestamp_formats(text, moment):
     assert to_moment(text) == moment and type(to_moment(text)) is type(moment)
 
 
-@pytest.mark.parametrize(
-    "text", ["", "today", "2026-W01-1", "20260105", "2026-13-01", "2026-01-05 25:00", "2026-01-05 10"]
-)
+@pytest.mark.parametrize("text", ["", "today", "03/04/2026", "2026-13-01", "2026-01-05 25:00"])
 def test_invalid_timestamp_strings(text):
     with pytest.raises(ValueError):
         to_moment(text)

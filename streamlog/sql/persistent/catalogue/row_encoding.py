@@ -38,13 +38,18 @@ def json_encoder(columns: Mapping[str, SqlType], as_numbers: bool, is_wrapped: b
     Args:
         columns: The column types, by name.
         as_numbers: Whether decimals, dates and times are written as numbers.
-        is_wrapped: Whether the columns are the fields of an object.
+        is_wrapped: Whether the columns are the fields of an object. If not, NULL is a null value.
     """
     names, types = list(columns), list(columns.values())
+
+    def unwrapped(given: Sequence[Column], count: int) -> list[bytes | None]:
+        pairs = zip(given[0], json_column(list(_encodable(given, types, as_numbers)[0])), strict=True)
+        return [None if value is None else data for value, data in pairs]
+
     make: Callable[..., Any]
     if not is_wrapped:
-        make = lambda value: value  # noqa: E731
-    elif all(map(can_be_field, names)):
+        return unwrapped
+    if all(map(can_be_field, names)):
         fields = [f"f{number}" for number in range(len(names))]
         make = msgspec.defstruct("Row", fields, rename=dict(zip(fields, names, strict=True)), gc=False)
     else:

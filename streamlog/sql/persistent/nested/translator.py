@@ -21,7 +21,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.plan import WINDOW_COLUMNS, ExpressionEvaluator, Named, Plan
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.window_tables import BOUNDS, check_time
-from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, UNKNOWN, SqlType, wider
+from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, UNKNOWN, SqlType, either
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, conditions_of, conjunction, own_parts_of, shape
 from streamlog.sql.persistent.common.explode import exploded
@@ -223,9 +223,7 @@ class QueryTranslator:
         for position, name in enumerate(names[0]):
             some = [(rows.relation, own[position]) for rows, own in zip(branches, names, strict=True)]
             types = [relation.columns[own] for relation, own in some if not _is_null(relation, own)]
-            columns[name] = reduce(
-                lambda first, other: first if first == other else wider(first, other), types or [UNKNOWN]
-            )
+            columns[name] = reduce(either, types or [UNKNOWN])
             if columns[name].name == ANY and len({type.name for type in types} - {ANY}) > 1:
                 given = " and ".join(dict.fromkeys(map(str, types)))
                 message = f"column {position + 1} of this UNION is {given}; CAST them to one type"
