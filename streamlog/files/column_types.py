@@ -49,6 +49,11 @@ DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
 INTEGERS: Final = range(-(1 << 63), 1 << 63)
 IEEE_DOUBLE: Final = "double:ieee"
+SCHEMA_TYPES: Final = {
+    "boolean": "boolean", "int": "integer", "long": "integer", "ulong": "decimal", "double": IEEE_DOUBLE,
+    "decimal": "decimal", "date": "date", "time": "time", "timestamp": "timestamptz", "local": "timestamp",
+}  # fmt: skip
+"""The type for each kind of `values.shapes` that is neither a string nor nested."""
 DECIMAL_MARKS: Final = (".", ",")
 DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
 BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}

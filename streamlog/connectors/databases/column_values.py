@@ -14,12 +14,13 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import date, datetime, time
+from datetime import date, datetime, time, timezone
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from math import isfinite
 from typing import Any, Final
 
+from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
 from streamlog.values.times import in_utc, time_of, timestamp_of
 
@@ -35,6 +36,8 @@ _BEYOND_PYTHON: Final = re.compile(
 )
 """The dates and timestamps that PostgreSQL has and `datetime` lacks."""
 _NAMED_ZONE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]+ [A-Za-z][-+\w/]*")
+_UNCLEAR_BOUND: Final = re.compile(r"""[\[(,]\s*"?\s*(?!\d{4,}-\d\d-\d\d|[+-]?infinity)[^\s",\[\]()]""", re.I)
+"""A bound of a range that does not begin with an ISO 8601 date."""
 _DURATION: Final = re.compile(r"-?\d+:\d\d:\d\d(\.\d+)?")
 """PostgreSQL's times include 24:00:00, and MySQL's range from -838:59:59 to 838:59:59."""
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
@@ -49,6 +52,16 @@ def may_be_inexact(content: bytes) -> bool:
     """Return whether JSON may contain a number that `float` would round. This is much faster than parsing."""
     digits = content.translate(_DIGITS_TO_ZERO)
     return b"0" * (FLOAT_DIGITS + 1) in digits or (b"-" in digits and b"e-000" in digits)
+
+
+def warn_of_text(column: str, destination: str) -> None:
+    """Log that a typed column has become text, which changes how its values compare."""
+    Logger("streamlog.connectors").log(
+        WARNING,
+        "column %r of %s has become text, because no other type holds all its values",
+        column,
+        destination,
+    )
 
 
 def is_number_type(sa: Any, kind: Any) -> bool:
@@ -103,7 +116,7 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return partial(_postgresql_text, _date) if dialect == "postgresql" else _date
     if isinstance(kind, sa.Time):
         return _time if dialect == "sqlite" else partial(_time_text, bool(kind.timezone))
-    return _scalar
+    return _date_range if re.fullmatch(r"(DATE|TS|TSTZ)(MULTI)?RANGE", type(kind).__name__) else _scalar
 
 
 def _unchanged(value: Any) -> Any:
@@ -157,6 +170,8 @@ def _array(item: Converter, value: Any) -> list[Any]:
 def _sqlite_value(number: Converter, value: Any) -> Any:
     if isinstance(value, (date, time)):
         return value.isoformat(" ", "microseconds") if isinstance(value, datetime) else value.isoformat()
+    if value != value:
+        return "NaN"  # SQLite would store NULL
     if isinstance(value, str):
         try:
             float(value)
@@ -209,7 +224,7 @@ def _integer(low: int, high: int, is_boolean: bool, value: Any) -> int:
 
 
 def _double(holds_nan: bool, value: Any) -> float:
-    if type(value) is float:
+    if type(value) is float and (holds_nan or value == value):
         return value
     if (
         type(value) is Decimal
@@ -271,11 +286,16 @@ def _timestamp(value: Any) -> datetime:
 
 
 def _timestamptz(value: Any) -> date | str:
-    if isinstance(value, date):
+    """Convert a value for a column with a time zone. A value without one is in UTC, not in the session's."""
+    if isinstance(value, str) and _NAMED_ZONE.fullmatch(value) and value[-3:].upper() not in (" AM", " PM"):
         return value
-    if not isinstance(value, str):
+    return _timestamp(value).replace(tzinfo=timezone.utc)
+
+
+def _date_range(value: Any) -> Any:
+    if isinstance(value, str) and _UNCLEAR_BOUND.search(value):
         raise ValueError
-    return value if _NAMED_ZONE.fullmatch(value) else timestamp_of(value)
+    return _scalar(value)
 
 
 def _date(value: Any) -> date:

@@ -2,12 +2,19 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
+from streamlog.connectors.running.schema_headers import (
+    SCHEMA_HEADERS,
+    key_spellings,
+    key_versions,
+    value_schema,
+)
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER
@@ -38,6 +45,19 @@ class RowEntry(msgspec.Struct, gc=False):
     cells: Fields | None = None
     """For a CSV row with column types, the original strings from which `fields` was converted."""
 
+    def key_in(self, columns: list[str]) -> Fields | str | None:
+        """Return the key in the version of its schema that has exactly these fields, or else as it is."""
+        if isinstance(self.key, dict) and self.record.headers and self.key.keys() != set(columns):
+            return next((key for key in self.all_keys() if key.keys() == set(columns)), self.key)
+        return self.key
+
+    def all_keys(self) -> list[Fields]:
+        """Return a key that has fields in each version of its schema that holds it, newest first."""
+        versions = key_versions(self.record)
+        if versions is None or self.table is not None:
+            return [self.key] if isinstance(self.key, dict) else []
+        return [DECODER.decode(spelling) for spelling in reversed(versions.spellings)]
+
     @property
     def truncates(self) -> bool:
         """Whether the entry truncates the table. An empty string is a valid key and deletes only one row."""
@@ -59,13 +79,16 @@ def fields_of(record: Record, decoder: Any) -> Fields:
     fields = _object(record.value or b"", decoder)
     if fields is not None:
         return fields
-    headers = {name: _decoded(content) for name, content in record.headers}
+    headers = {name: _decoded(content) for name, content in record.headers if name not in SCHEMA_HEADERS}
+    if record.value and record.value[:1] == b'"' and value_schema(record):
+        with suppress(msgspec.DecodeError):  # a transform may have replaced the JSON
+            return {**headers, "value": DECODER.decode(record.value)}
     return {**headers, "value": _decoded(record.value)}
 
 
 def key_of(record: Record) -> str | None:
-    """Return a record's key as a string. Invalid UTF-8 is escaped, so that binary keys remain distinct."""
-    return None if record.key is None else record.key.decode("utf-8", "backslashreplace")
+    """Return a record's key as a string."""
+    return None if record.key is None else key_spellings(record)[0]
 
 
 def hides_key(fields: Fields, key: str | None) -> bool:

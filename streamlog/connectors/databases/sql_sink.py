@@ -169,16 +169,21 @@ class SqlSink:
     def _table_changes(self, name: str, entries: list[RowEntry], refused: list[Refusal]) -> list[Change]:
         target = self._targets.get(name)
         if target is not None and target.has_columns_for(entries):
-            with suppress(ValueError):
+            with suppress(ValueError, ConnectorError):
+                self._definitions.check_keys(target, entries)
+                target.adopt_stored_keys(self._database, entries)
                 return [change_of(target, entry) for entry in entries]
         with self._database.transaction() as connection:  # the definition is unknown, or may have changed
             table = self._resolve(connection, name, entries[0].record)
             target = self._definitions.target_for(connection, table, entries)
             if target is None:
                 return []
-            with suppress(ValueError):
-                self._targets[name] = target
-                return [change_of(target, entry) for entry in entries]
+        self._definitions.check_keys(target, entries)
+        target.adopt_stored_keys(self._database, entries)
+        with suppress(ValueError):
+            self._targets[name] = target
+            return [change_of(target, entry) for entry in entries]
+        with self._database.transaction() as connection:
             target = self._definitions.widened(connection, target, entries)
         self._targets[name] = target
         changes = []
@@ -221,7 +226,7 @@ class SqlSink:
         if target is None or target.shape is None:
             return False
         rows, columns = target.shape.rows(records), target.shape.names
-        if rows is None:
+        if rows is None or self._definitions.may_have_other_keys(target, records):
             return False
         upsert = upsert_statement(self._database, target.table, columns) if target.keys else None
         try:

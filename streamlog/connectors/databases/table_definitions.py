@@ -12,6 +12,8 @@ from datetime import date, datetime, time, timezone
 from decimal import Decimal
 from typing import Any, Final
 
+import msgspec
+
 from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.column_values import (
     INT64_LIMIT,
@@ -19,13 +21,18 @@ from streamlog.connectors.databases.column_values import (
     converter_for,
     is_number_type,
     is_parsed_type,
+    json_text,
+    warn_of_text,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
+from streamlog.connectors.databases.postgres_changes import TABLE
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target
+from streamlog.connectors.running.schema_headers import key_versions, value_schema
 from streamlog.errors import ConnectorError
-from streamlog.files.column_types import types_of
+from streamlog.files.column_types import SCHEMA_TYPES, types_of
+from streamlog.record import Record
 from streamlog.values.numbers import is_exact
 
 _CSV_TYPES: Final[dict[str, type]] = {
@@ -39,6 +46,7 @@ _CSV_TYPES: Final[dict[str, type]] = {
     "timestamptz": timezone,
 }
 """The class that represents each type during inference. `timezone` represents an aware `datetime`."""
+_decode_key: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _MYSQL_DECIMAL: Final = (65, 30)
 """The largest precision and scale."""
 
@@ -88,6 +96,33 @@ class TableDefinitions:
         self._execute(connection, statements)
         return Target(self._database, connection, name)
 
+    def check_keys(self, target: Target, entries: list[RowEntry]) -> None:
+        """Raise ConnectorError if a key has gained a field, so that different keys would share a row."""
+        for entry in entries if self._key is None else ():
+            key = entry.key_in(target.keys)
+            if not isinstance(key, dict) or len(key) < 2 or key.keys().isdisjoint(target.keys):
+                continue
+            versions = None if target.is_inferred else key_versions(entry.record)
+            for name in key if target.is_inferred else versions.added if versions else ():
+                if name not in target.keys and key.get(name) is not None:
+                    raise ConnectorError(
+                        f"the key {json_text(key):.100} has the field {name!r}, which is not in the primary key "
+                        f"of table {target.table.fullname!r}, so different keys would share a row. Add it to "
+                        f"the primary key, or set key={target.keys[0]!r} to ignore it"
+                    )
+
+    def may_have_other_keys(self, target: Target, records: list[Record]) -> bool:
+        """Return false if `check_keys` would certainly pass. This is faster than creating the entries."""
+        columns = {*target.keys, TABLE}
+        try:
+            return self._key is None and any(
+                not _decode_key(record.key).keys() <= columns
+                for record in records
+                if record.key and record.key[:1] == b"{" and (target.is_inferred or key_versions(record))
+            )
+        except (msgspec.DecodeError, UnicodeDecodeError):
+            return True
+
     def widened(self, connection: Any, target: Target, entries: list[RowEntry]) -> Target:
         """Widen columns, where that is allowed, so that they hold the values of `entries`."""
         types = {}
@@ -98,6 +133,8 @@ class TableDefinitions:
                 kind = self._wider_type(target, name, values, from_csv)
                 if kind is not None:
                     types[name] = kind
+                    if from_csv and isinstance(kind, self._sa.String):
+                        warn_of_text(name, target.table.fullname)
         if not types:
             return target
         table = TableName(target.table.schema, target.table.name)
@@ -153,9 +190,10 @@ class TableDefinitions:
     def _primary_key(self, entries: list[RowEntry]) -> list[str]:
         if self._key is not None:
             return [self._key]
-        first = next((entry.key for entry in entries if entry.key), None)
-        if isinstance(first, dict):
-            return list(first)
+        first = next((entry for entry in entries if entry.key), None)
+        if first is not None and isinstance(first.key, dict):
+            complete = [key for key in first.all_keys() if None not in key.values()]
+            return list(max(complete, key=len) if complete else first.key)
         keyed = [(entry.fields or {}, entry.key) for entry in entries if isinstance(entry.key, str)]
         if not keyed:
             return []
@@ -171,15 +209,22 @@ class TableDefinitions:
                 )
 
     def _inferred_types(self, entries: Iterable[RowEntry]) -> dict[str, Any]:
-        """Infer column types. A field that is always null gets no column, unless a CSV header gives its type."""
+        """Infer column types. A field that is always null gets no column, unless a header gives its type."""
         classes: dict[str, set[type]] = {}
+        nulls: dict[str, type] = {}
         for entry in entries:
+            if entry.fields is not None and (schema := value_schema(entry.record)):
+                for name, shape in schema.shapes.items():
+                    if name not in nulls and (name in entry.fields or name in schema.omitted):
+                        nulls[name] = _class_of_kind(shape.kind)
             declared = entry.cells and types_of(entry.record.headers)
             for name, value in (entry.fields or {}).items():
-                if declared and name in declared.types and not isinstance(value, str):
+                is_typed = not isinstance(value, str) and _class_of(value) is not Decimal
+                if declared and name in declared.types and is_typed:
                     classes.setdefault(name, set()).add(_CSV_TYPES[declared.types[name]])
                 elif value is not None:
                     classes.setdefault(name, set()).add(_class_of(value))
+        classes = {name: {kind} for name, kind in nulls.items()} | classes
         return {name: self._type_for(found) for name, found in classes.items()}
 
     def _type_for(self, classes: set[type]) -> Any:
@@ -293,6 +338,12 @@ class TableDefinitions:
 
 class _LongInteger:
     """Represents a 64-bit integer that a float would round."""
+
+
+def _class_of_kind(kind: str) -> type:
+    if kind in SCHEMA_TYPES:
+        return _CSV_TYPES[SCHEMA_TYPES[kind].partition(":")[0]]
+    return dict if kind in ("record", "array", "map") else str
 
 
 def _class_of(value: Any) -> type:

@@ -17,6 +17,7 @@ from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
 from streamlog.connectors.databases.row_shapes import shape_of
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.errors import ConnectorError
+from streamlog.values.keys import is_typed_string
 
 INFERRED: Final = "streamlog_inferred_types"
 """The marker of a table that the sink created: its comment, or the name of a constraint on SQLite."""
@@ -26,6 +27,7 @@ _IS_REFERENCED: Final = {
     "mysql": "SELECT 1 FROM information_schema.referential_constraints WHERE referenced_table_name = :name "
     "AND unique_constraint_schema = COALESCE(:schema, DATABASE()) LIMIT 1",
 }
+_LOOKUPS_MAX: Final = 900
 _TRANSACTIONAL_ENGINES: Final = ("innodb", "rocksdb", "ndbcluster")
 
 
@@ -96,6 +98,10 @@ class Target:
         }
         """The columns without which a row cannot be inserted."""
         self.shape = shape_of(sa, table, self.converters) if database.dialect == "postgresql" else None
+        self._has_quoted_keys = False
+        if len(self.keys) == 1 and isinstance(kind := self.types[self.keys[0]], sa.String):
+            quoted = sa.select(1).where(table.columns[self.keys[0]].like('"%')).limit(1)
+            self._has_quoted_keys = not isinstance(kind, sa.Enum) and bool(connection.scalar(quoted))
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
 
@@ -108,6 +114,33 @@ class Target:
             if entry.fields and not entry.fields.keys() <= known
             for name, value in entry.fields.items()
         )
+
+    def adopt_stored_keys(self, database: Database, entries: list[RowEntry]) -> None:
+        """Give entries the spelling of their key that the table's text key column already has, if any."""
+        if len(self.keys) != 1 or not isinstance(self.types[self.keys[0]], self._sa.String):
+            return
+        column, choices = self.table.columns[self.keys[0]], []
+        for entry in entries:
+            key = entry.key
+            if isinstance(key, str):
+                if self._has_quoted_keys and (is_typed_string(key.encode()) or entry.record.key[:1] == b'"'):
+                    choices.append((entry, [key, f'"{key}"']))
+            elif key and column.name not in key and entry.record.headers:
+                versions = entry.all_keys()
+                if len(versions) > 1 and not any(column.name in version for version in versions):
+                    choices.append((entry, [json_text(version) for version in reversed(versions)]))
+        wanted = list({spelling for _, spellings in choices for spelling in spellings})
+        if not wanted:
+            return
+        stored: set[str] = set()
+        with database.transaction() as connection:
+            for start in range(0, len(wanted), _LOOKUPS_MAX):
+                some = wanted[start : start + _LOOKUPS_MAX]
+                stored.update(connection.scalars(self._sa.select(column).where(column.in_(some))))
+        for entry, spellings in choices:
+            own = entry.key if isinstance(entry.key, str) else json_text(entry.key)
+            entry.key = next((spelling for spelling in spellings if spelling in stored), own)
+            stored.add(entry.key)
 
     def written_columns(self, row: Fields) -> list[str]:
         """Return the columns that a statement for this row sets."""
@@ -141,7 +174,7 @@ class Target:
     def row_of(self, entry: RowEntry) -> Fields:
         """Return an entry's row, including its key. Raise `ValueError` if the entry does not fit."""
         row = self.converted(entry.fields or {}, entry.cells)
-        key = entry.key
+        key = entry.key_in(self.keys)
         if self._origin:
             numbers = (entry.record.partition, entry.record.offset, entry.record.timestamp)
             row = {**{name: numbers[index] for name, index in self._origin}, **row}
@@ -176,7 +209,12 @@ def _hashable(value: Any) -> object:
 def _base_type(sa: Any, kind: Any) -> Any:
     """Return the type underlying a PostgreSQL domain whose values need conversion, or else `kind`."""
     base = _without_domains(kind)
-    return base if is_number_type(sa, base) else _encoded_type(sa, kind)
+    if isinstance(base, sa.ARRAY) and isinstance(
+        item := _without_domains(base.item_type), (sa.Date, sa.DateTime)
+    ):
+        return sa.ARRAY(item)
+    is_converted = is_number_type(sa, base) or isinstance(base, (sa.Date, sa.DateTime, sa.Time))
+    return base if is_converted else _encoded_type(sa, kind)
 
 
 def _encoded_type(sa: Any, kind: Any) -> Any:

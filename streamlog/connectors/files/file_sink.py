@@ -26,7 +26,11 @@ from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath, open_binary, open_text
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
+from streamlog.files.json_numbers import LOSSLESS
 from streamlog.record import Record
+from streamlog.values.numbers import ENCODER
+
+_FLOATS: Final = msgspec.json.Decoder()
 
 Encode = Callable[[list[Record], str, bool], tuple[bytes, list[Refusal]]]
 """A function `(records, path, is_empty)` that returns the bytes to append and the rejected records."""
@@ -130,7 +134,7 @@ def value_of(record: Record) -> Any:
     if record.value is None:
         return None
     try:
-        return msgspec.json.decode(record.value)
+        return LOSSLESS.decode(record.value)
     except msgspec.DecodeError:
         return record.value.decode("utf-8", "replace")
 
@@ -142,13 +146,12 @@ def _json_lines(records: list[Record], path: str, is_new: bool) -> tuple[bytes, 
 def _json_line(value: bytes | None) -> bytes:
     if value is None:
         return b"null"
+    is_multiline = b"\n" in value or b"\r" in value
     try:
-        decoded = msgspec.json.decode(value)
+        decoded = (LOSSLESS if is_multiline else _FLOATS).decode(value)
     except msgspec.DecodeError:
         return msgspec.json.encode(value.decode("utf-8", "replace"))
-    return (
-        msgspec.json.encode(decoded) if b"\n" in value or b"\r" in value else value
-    )  # single-line values are written unchanged, which preserves long numbers
+    return ENCODER.encode(decoded) if is_multiline else value
 
 
 def _text_lines(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
@@ -182,7 +185,10 @@ def _cells(record: Record) -> dict[str, Any]:
     """Return a record's fields by column name."""
     value = value_of(record)
     fields = value if isinstance(value, dict) else {"value": value}
-    return {csv_cell(name): field for name, field in fields.items()}
+    return {
+        csv_cell(name): ENCODER.encode(field).decode() if isinstance(field, (dict, list)) else field
+        for name, field in fields.items()
+    }
 
 
 FORMATS: Final[Mapping[str, Encode]] = {"jsonl": _json_lines, "csv": _csv_rows, "text": _text_lines}

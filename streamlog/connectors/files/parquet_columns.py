@@ -2,8 +2,8 @@
 
     int64 --> double --> decimal(38, scale) --> a larger scale          date32 --> timestamp[us]
 
-A column from a CSV file can also become a string column. Types are identified by the strings that are
-stored with a sink's positions.
+A column from a CSV file or a schema can also get a smaller scale for larger numbers, or become a string column.
+Types are identified by the strings that are stored with a sink's positions.
 """
 
 from __future__ import annotations
@@ -11,18 +11,25 @@ from __future__ import annotations
 from collections.abc import Iterable
 from datetime import date, datetime, time
 from decimal import Decimal
+from functools import reduce
 from types import NoneType
 from typing import Any, Final
 
 from streamlog.connectors.databases.column_values import json_text
 from streamlog.values.numbers import is_exact
+from streamlog.values.shapes import TypeShape, widened
 
 INT64, DOUBLE, BOOL, STRING = "int64", "double", "bool", "string"
 DATE, TIME, TIMESTAMP, TIMESTAMPTZ = "date32", "time64[us]", "timestamp[us]", "timestamp[us, tz=UTC]"
 DECIMAL: Final = "decimal:"
 """The prefix of decimal types, which is followed by the scale."""
+LARGE: Final = "decimal:large:"
+"""The prefix of a decimal type whose scale was reduced for larger numbers. Its scale never grows again."""
 RECORD_KEY: Final = "record key"
 """The type of the string column `_key` once it holds the record key."""
+PLAIN_KEY: Final = "plain key"
+"""The type of a key column that has one spelling for each key. Other key columns keep each record's own."""
+STRINGS: Final = (STRING, RECORD_KEY, PLAIN_KEY)
 PRECISION: Final = 38
 SCALE_MIN: Final = 18
 """The scale of a new decimal column, if its integer digits permit. It leaves room for most earlier floats."""
@@ -37,6 +44,10 @@ _ACCEPTED: Final[dict[str, set[type]]] = {
     TIME: {time},
 }
 """The Python types that each column type accepts, narrowest first."""
+_DECLARED: Final = {
+    "boolean": BOOL, "int": INT64, "long": INT64, "double": DOUBLE, "date": DATE, "time": TIME,
+    "timestamp": TIMESTAMPTZ, "local": TIMESTAMP,
+}  # fmt: skip
 
 
 def inferred_type(values: list[Any]) -> str | None:
@@ -51,6 +62,24 @@ def inferred_type(values: list[Any]) -> str | None:
         zones = {getattr(value, "tzinfo", None) is not None for value in values if value is not None}
         return STRING if len(zones) > 1 else TIMESTAMPTZ if True in zones else TIMESTAMP
     return kind
+
+
+def declared_type(shapes: list[TypeShape]) -> str | None:
+    """Return the type for the versions of a schema's field, or `None` if it depends on the values."""
+    shape = reduce(widened, shapes)
+    if shape.kind not in ("decimal", "ulong"):
+        return _DECLARED.get(shape.kind, STRING)
+    precision, scale = 20 if shape.kind == "ulong" else shape.precision, shape.scale or 0
+    if precision is None or precision > PRECISION:
+        return None
+    return f"{DECIMAL}{min(max(scale, SCALE_MIN), PRECISION - precision + scale)}"
+
+
+def rescaled_type(known: str, needed: str | None) -> str | None:
+    """Return the decimal type with the scale of `needed` that can replace `known`, if there is one."""
+    if needed is None or not (known.startswith(DECIMAL) and needed.startswith(DECIMAL)):
+        return None
+    return f"{LARGE}{_scale_of(needed)}" if _scale_of(needed) < _scale_of(known) else wider(known, needed)
 
 
 def widened_type(known: str, values: list[Any]) -> str:
@@ -72,7 +101,7 @@ def widened_type(known: str, values: list[Any]) -> str:
 
 def wider(first: str, second: str) -> str:
     """Return `first` if `second` can be widened to it, and otherwise `second`."""
-    if first in (STRING, RECORD_KEY) or (first, second) == (TIMESTAMP, DATE):
+    if first in STRINGS or (first, second) == (TIMESTAMP, DATE):
         return first
     ranks = _rank(first), _rank(second)
     return first if ranks[0] is not None and ranks[1] is not None and ranks[0] > ranks[1] else second
@@ -84,13 +113,13 @@ def arrow_type(arrow: Any, kind: str) -> Any:
         return arrow.decimal128(PRECISION, _scale_of(kind))
     if kind == TIMESTAMPTZ:
         return arrow.timestamp("us", "UTC")
-    return arrow.type_for_alias(STRING if kind == RECORD_KEY else kind)
+    return arrow.type_for_alias(STRING if kind in STRINGS else kind)
 
 
 def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
     """Build an Arrow array. Raise `ValueError` if the type cannot hold every value exactly."""
     classes = set(map(type, values)) - {NoneType}
-    if kind in (STRING, RECORD_KEY):
+    if kind in STRINGS:
         if classes - {str}:
             values = [value if value is None or type(value) is str else _string(value) for value in values]
     elif kind in (TIMESTAMP, TIMESTAMPTZ):
@@ -146,9 +175,11 @@ def _scale(number: Decimal) -> int:
 
 
 def _scale_of(kind: str) -> int:
-    return int(kind.removeprefix(DECIMAL))
+    return int(kind.rpartition(":")[2])
 
 
 def _rank(kind: str) -> int | None:
     """Return the position of a numeric type in the order of widening."""
+    if kind.startswith(LARGE):
+        return 2 * PRECISION + 1 - _scale_of(kind)
     return _scale_of(kind) if kind.startswith(DECIMAL) else {INT64: -2, DOUBLE: -1}.get(kind)

@@ -16,32 +16,42 @@ from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
 from itertools import chain
+from operator import attrgetter
 from typing import Any, Final
 from urllib.parse import quote
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import json_text, may_be_inexact
-from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key, key_of
+from streamlog.connectors.databases.column_values import json_text, may_be_inexact, warn_of_text
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
 from streamlog.connectors.files.parquet_columns import (
+    DECIMAL,
+    PLAIN_KEY,
     RECORD_KEY,
     STRING,
+    STRINGS,
     array_of,
     arrow_type,
+    declared_type,
     inferred_type,
+    rescaled_type,
     widened_type,
 )
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refused
+from streamlog.connectors.running.schema_headers import ValueSchema, key_versions, value_schema
 from streamlog.connectors.running.sink_connector import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.column_types import ColumnTypes, types_of
+from streamlog.files.json_numbers import LOSSLESS
 from streamlog.record import NO_TIMESTAMP, Record
+from streamlog.values.keys import unquoted
 from streamlog.values.numbers import parse_fraction
+from streamlog.values.shapes import TypeShape
 
 DAY: Final = "day"
 MISSING: Final = "__HIVE_DEFAULT_PARTITION__"
@@ -129,7 +139,10 @@ class ParquetFormat:
         """
         refused: dict[int, ValueError] = {}
         kinds = dict(columns)
-        rows = self._rows(records, kinds, refused)
+        schemas = {
+            id(found): found for record in records if record.headers and (found := value_schema(record))
+        }
+        rows = self._rows(records, _decoded(records, schemas.values()), kinds, refused)
         folders = self._folders(records, rows, refused)
         typed = [
             (index, types)
@@ -138,16 +151,22 @@ class ParquetFormat:
         ]
         arrays = {}
         shapes = dict.fromkeys(map(tuple, rows))  # usually only a few
-        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], *shapes)):
+        omitted = [
+            name for schema in schemas.values() for name in schema.omitted if name not in self._partition_by
+        ]
+        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], *shapes, omitted)):
             if name in ORIGIN:
                 refused.update({index: _reserved(name) for index, row in enumerate(rows) if name in row})
                 continue
             cells = [row.get(name) for row in rows]
-            column = self._column(name, cells, typed, kinds.get(name), name in fixed, refused)
+            declared = [schema.shapes[name] for schema in schemas.values() if name in schema.shapes]
+            column = self._column(name, cells, typed, declared, kinds.get(name), name in fixed, refused)
             if column is not None:
                 kinds[name], arrays[name] = column
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
+        if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
+            kinds[_key_column(kinds)] = PLAIN_KEY
         table = self._arrow.table({**arrays, **self._origins(records)})
         if len(folders) == 1:
             return {folder: self._file(table) for folder in folders}, kinds
@@ -182,10 +201,13 @@ class ParquetFormat:
         return self._file(table)
 
     def _rows(
-        self, records: list[Record], kinds: dict[str, str], refused: dict[int, ValueError]
+        self, records: list[Record], rows: list[Row], kinds: dict[str, str], refused: dict[int, ValueError]
     ) -> list[Row]:
-        """Decode records and add their keys. If those move to the column `_key`, record that in `kinds`."""
-        rows, keys = _decoded(records), list(map(key_of, records))
+        """Add the record keys to the rows. If those move to the column `_key`, record that in `kinds`."""
+        keys = [
+            None if key is None else key.decode("utf-8", "backslashreplace")
+            for key in map(_plain_key if _has_plain_keys(kinds) else attrgetter("key"), records)
+        ]
         hidden = [at for at, row in enumerate(rows) if KEY in row and hides_key(row, keys[at])]
         if hidden:
             kinds.setdefault(ALTERNATE_KEY, RECORD_KEY)
@@ -239,29 +261,36 @@ class ParquetFormat:
         name: str,
         cells: list[Any],
         typed: list[tuple[int, ColumnTypes]],
+        shapes: list[TypeShape],
         known: str | None,
         is_fixed: bool,
         refused: dict[int, ValueError],
     ) -> tuple[str, Any] | None:
         """Return a column's type and array, or `None` if it has only ever been null.
 
-        `typed` holds the index and column types of each CSV row. A CSV column whose cells have no common type
-        becomes a string column.
+        `typed` holds the index and column types of each row from a CSV file or a schema, and `shapes` the
+        column's types in the schemas. Such a column becomes a string column if its cells have no common type.
         """
         values = cells
-        if typed and known not in (STRING, RECORD_KEY):
+        if typed and known not in STRINGS:
             values = list(cells)
             for index, types in typed:
                 if name in types.converters:
                     values[index] = types.converters[name](cells[index])
         kind = inferred_type(values) if known is None else known if is_fixed else widened_type(known, values)
+        declared = declared_type(shapes) if shapes else None
+        if kind is None or (known is None and declared and declared.startswith(DECIMAL)):
+            kind = declared
         if kind is None:
             return None
         if values is not cells and kind != STRING:
-            try:
-                return kind, array_of(self._arrow, values, kind)
-            except ValueError:
-                kind = STRING
+            rescaled = None if is_fixed else rescaled_type(known or kind, declared or inferred_type(values))
+            for candidate in filter(None, (kind, rescaled)):
+                with suppress(ValueError):
+                    return candidate, array_of(self._arrow, values, candidate)
+            kind = STRING
+        if kind == STRING and (known or declared or kind) not in STRINGS:
+            warn_of_text(name, "the Parquet files")
         return kind, self._array(name, cells, kind, refused)
 
     def _array(self, name: str, values: list[Any], kind: str, refused: dict[int, ValueError]) -> Any:
@@ -296,17 +325,29 @@ class ParquetFormat:
         return bytes(sink.getvalue())
 
 
-def _decoded(records: list[Record]) -> list[Row]:
+def _decoded(records: list[Record], schemas: Iterable[ValueSchema]) -> list[Row]:
     """Return the fields of each record, with fractions as floats unless that would lose digits."""
     values = [record.value or b"" for record in records]
     decoder = _EXACT if may_be_inexact(b"".join(values)) else _FLOATS
+    if decoder is _EXACT and any(schema.may_have_decimals for schema in schemas):
+        return [fields_of(record, LOSSLESS) for record in records]
     with suppress(msgspec.DecodeError, UnicodeDecodeError):
         return list(map(decoder.decode, values))
     return [fields_of(record, decoder) for record in records]
 
 
 def _key_column(kinds: Mapping[str, str]) -> str:
-    return ALTERNATE_KEY if kinds.get(ALTERNATE_KEY) == RECORD_KEY else KEY
+    return ALTERNATE_KEY if kinds.get(ALTERNATE_KEY) in (RECORD_KEY, PLAIN_KEY) else KEY
+
+
+def _has_plain_keys(kinds: Mapping[str, str]) -> bool:
+    return PLAIN_KEY in kinds.values() or _key_column(kinds) not in kinds
+
+
+def _plain_key(record: Record) -> bytes | None:
+    """Return a record's key without quotes, in the oldest version of its schema that holds it."""
+    versions = key_versions(record) if record.headers else None
+    return versions.spellings[0].encode() if versions else record.key and unquoted(record.key)
 
 
 def _day(record: Record) -> str | None:

@@ -5,30 +5,38 @@ A sink selects the conversion with its attribute `reads`:
     "json"      the value as `consume` prints it
     "columns"   the same, with the header of `files.column_types`, which gives each field the schema's type
 
-A key becomes JSON too, except that a string is not quoted. Dead letters keep the original bytes.
+A key becomes JSON too, except that a string is not quoted. `schema_headers` has what the JSON does not show.
+Dead letters keep the original bytes.
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from contextlib import suppress
 from decimal import Decimal
+from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.connectors.databases.column_values import may_be_inexact
+from streamlog.connectors.running.schema_headers import KEY_VERSIONS, VALUE_SCHEMA, KeyVersions, ValueSchema
 from streamlog.errors import DeserializationError
-from streamlog.files.column_types import HEADER, IEEE_DOUBLE
-from streamlog.schemas.registry import json_of, registry_of, with_data
-from streamlog.values.shapes import TypeShape, to_json
+from streamlog.errors.schemas import SchemaNotFoundError
+from streamlog.files.column_types import HEADER, SCHEMA_TYPES
+from streamlog.files.json_numbers import LOSSLESS
+from streamlog.runtime import WARNING, Logger
+from streamlog.schemas.registry import Registry, json_of, registry_of, with_data
+from streamlog.values.identity import identity
+from streamlog.values.shapes import TypeShape, conversion, may_be_versions, to_json
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.running.refusals import Refusal
-    from streamlog.record import Record
+    from streamlog.record import Headers, Record
+    from streamlog.schemas.decoding import Writer
 
-_COLUMN_TYPES: Final = {
-    "boolean": "boolean", "int": "integer", "long": "integer", "ulong": "decimal", "double": IEEE_DOUBLE,
-    "decimal": "decimal", "date": "date", "time": "time", "timestamp": "timestamptz", "local": "timestamp",
-}  # fmt: skip
+_TIMES: Final = ("date", "time", "timestamp", "local")
 
 
 def decoded_records(
@@ -37,28 +45,20 @@ def decoded_records(
     """Return the converted records and their originals. Add those that do not match their schema to `refused`."""
     registry, converted = registry_of(cluster), list(records)
     for writer, rows, keys in registry.decoded(records, is_key=True).groups:
+        converters = {
+            topic: _key_converter(registry, writer, topic) for topic in {records[row].topic for row in rows}
+        }
         for row, key in zip(rows, keys, strict=True):
-            data = key.encode() if isinstance(key, str) else json_of(writer, key, records[row], True)
-            converted[row] = with_data(converted[row], data, True)
+            converted[row] = converters[records[row].topic](records[row], key)
     groups, failures = registry.decoded(records, is_key=False, is_typed=reads == "columns")
     for writer, rows, values in groups:
-        shape = writer.codec.shape
-        types = {
-            field.name: _COLUMN_TYPES[field.shape.kind]
-            for field in shape.fields
-            if field.shape.kind in _COLUMN_TYPES
-        }
-        header = ((HEADER, msgspec.json.encode(types)),) if types and reads == "columns" else ()
-        decimals = [name for name, type in types.items() if type == "decimal"]
+        columns = _Columns(writer) if reads == "columns" else None
         for row, value in zip(rows, values, strict=True):
-            data = (
-                _cells(value, shape, decimals)
-                if header and value and isinstance(value, dict)
-                else json_of(writer, value, records[row], False)
-            )
-            record = with_data(converted[row], data, False)
+            record = converted[row]
             converted[row] = (
-                msgspec.structs.replace(record, headers=record.headers + header) if header else record
+                with_data(record, json_of(writer, value, record, False), False)
+                if columns is None
+                else columns.converted(record, value)
             )
     if not failures:
         return converted, records
@@ -67,9 +67,108 @@ def decoded_records(
     return [converted[row] for row in valid], [records[row] for row in valid]
 
 
-def _cells(value: dict[str, Any], shape: TypeShape, decimals: list[str]) -> bytes:
-    """Return a row as JSON. Its decimals are strings, which the header turns back into decimals."""
-    for name in decimals:
-        if isinstance(value.get(name), (Decimal, int)):
-            value[name] = format(Decimal(value[name]), "f")
-    return to_json(value, shape)
+def _with_headers(record: Record, headers: Headers) -> Record:
+    return msgspec.structs.replace(record, headers=record.headers + headers)
+
+
+def _key_shapes(registry: Registry, writer: Writer, topic: str) -> list[TypeShape]:
+    """Return the distinct shapes of a topic's record keys, oldest first. They include the writer's."""
+    codec: Any = writer.codec
+    subject, message, shapes = f"{topic}-key", codec.descriptor.full_name if writer.indexes else None, []
+    with suppress(SchemaNotFoundError):
+        for version in registry.versions(subject, deleted=True):
+            with suppress(SchemaNotFoundError):
+                schema = registry.get(subject, version, deleted=True)
+                shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
+                if shape.kind == "record" and shape not in shapes and may_be_versions(shape, codec.shape):
+                    shapes.append(shape)
+    return shapes if codec.shape in shapes else [*shapes, codec.shape]
+
+
+def _key_converter(registry: Registry, writer: Writer, topic: str) -> Callable[[Record, Any], Record]:
+    """Return a function that replaces a record's key, given its decoded value."""
+    own = writer.codec.shape
+    shapes = _key_shapes(registry, writer, topic) if own.kind == "record" else [own]
+    routes = [(shape, conversion(own, shape), conversion(shape, own)) for shape in shapes]
+    normalize = conversion(own, own)
+
+    def versions(key: dict[str, Any], data: bytes) -> KeyVersions:
+        found, wanted = KeyVersions([]), identity(key if normalize is None else normalize(key))
+        for shape, there, back in routes:
+            if there is None or back is None or shape == own:
+                found.spellings.append(data.decode())
+            elif identity(back(other := there(key))) == wanted:
+                found.spellings.append(to_json(other, shape).decode())
+            else:
+                found.added.extend(field.name for field in own.fields if shape.counterpart(field) is None)
+        return found
+
+    def convert(record: Record, key: Any) -> Record:
+        data = key.encode() if isinstance(key, str) else json_of(writer, key, record, True)
+        record = with_data(record, data, True)
+        if isinstance(key, bytes):
+            found = KeyVersions([data[1:-1].decode(), data.decode()])
+        elif len(shapes) > 1 and isinstance(key, dict):
+            found = versions(LOSSLESS.decode(data) if writer.schema.type == "JSON" else key, data)
+        else:
+            return record
+        return _with_headers(record, ((KEY_VERSIONS, msgspec.json.encode(found)),))
+
+    return convert
+
+
+class _Columns:
+    """The conversion of one writer's values for a sink that has typed columns."""
+
+    def __init__(self, writer: Writer) -> None:
+        self._writer, self._shape = writer, writer.codec.shape
+        self._shapes = shapes = {field.name: field.shape for field in self._shape.fields}
+        self._decimals = [name for name, shape in shapes.items() if shape.kind in ("decimal", "ulong")]
+        self._times = [name for name, shape in shapes.items() if shape.kind in _TIMES]
+        self._parsed = {name for name, shape in shapes.items() if shape.contains("decimal", *_TIMES)}
+        self._reported: set[str] = set()
+        self._headers = cache(self._new_headers)
+
+    def _new_headers(self, omitted: tuple[str, ...]) -> Headers:
+        shapes = {
+            name: TypeShape(shape.kind, precision=shape.precision, scale=shape.scale)
+            for name, shape in self._shapes.items()
+        }
+        schema = ValueSchema(shapes, self._shape.contains("decimal", "any"), omitted)
+        types = {
+            name: SCHEMA_TYPES[shape.kind] for name, shape in shapes.items() if shape.kind in SCHEMA_TYPES
+        }
+        header = (VALUE_SCHEMA, msgspec.json.encode(schema))
+        return ((HEADER, msgspec.json.encode(types)), header) if types else (header,)
+
+    def converted(self, record: Record, value: Any) -> Record:
+        """Replace a record's value with JSON. Its decimals are strings, which the header turns back into decimals."""
+        headers = self._headers(())
+        if not isinstance(value, dict):
+            data = json_of(self._writer, value, record, False)
+            return _with_headers(with_data(record, data, False), headers)
+        if self._writer.schema.type == "JSON":
+            headers = self._headers(tuple(name for name in self._shapes if name not in value))
+            data = json_of(self._writer, value, record, False)
+            if len(headers) == 1:
+                return _with_headers(with_data(record, data, False), headers)
+            if may_be_inexact(data):
+                value = LOSSLESS.decode(data) | {name: value[name] for name in self._parsed & value.keys()}
+        for name in self._decimals:
+            if isinstance(value.get(name), (Decimal, int)):
+                value[name] = format(Decimal(value[name]), "f")
+        for name in self._times:
+            if type(value.get(name)) is int:
+                self._report(record, name, value[name])
+                value[name] = None
+        return _with_headers(with_data(record, to_json(value, self._shape), False), headers)
+
+    def _report(self, record: Record, name: str, number: int) -> None:
+        if name not in self._reported:
+            self._reported.add(name)
+            Logger("streamlog.connectors").log(
+                WARNING,
+                "%s",
+                f"field {name!r} of {record.topic}-{record.partition}@{record.offset} is {number}, which is "
+                "outside the years 1 to 9999. Such values are written as NULL",
+            )

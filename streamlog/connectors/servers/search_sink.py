@@ -27,11 +27,13 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import datetime, timezone
+from itertools import chain, repeat
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.schema_headers import SCHEMA_HEADERS, key_spellings
 from streamlog.connectors.servers.http_client import AwayError, HttpClient
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
@@ -104,6 +106,7 @@ MILLISECONDS: Final = [b'%03dZ",' % ms for ms in range(1000)]
 OBJECT_STARTS: Final = b"{ \t\r\n"
 """The bytes that a JSON object can start with."""
 QUOTE: Final = ord('"')
+DELETE: Final = b'{"delete":{"_index":%b,"_id":%b}}\n'
 NO_FIELDS: Final = b"}"
 
 
@@ -234,10 +237,14 @@ class SearchSink:
                 "keep every record",
                 self._index,
             )
-        name = msgspec.json.encode(key.decode("utf-8", "backslashreplace"))
+        name, *others = map(msgspec.json.encode, key_spellings(record))
         if record.value is None:
-            return b'{"delete":{"_index":%b,"_id":%b}}\n' % (self._index_json, name)
-        return b'{"index":{"_index":%b,"_id":%b}}\n%b%b\n' % (self._index_json, name, time, fields)
+            line = DELETE % (self._index_json, name)
+        else:
+            line = b'{"index":{"_index":%b,"_id":%b}}\n%b%b\n' % (self._index_json, name, time, fields)
+        for other in others:  # the same key in another version of its schema, or in quotes
+            line += DELETE % (self._index_json, other)
+        return line
 
     def _cache_fragments(self, second: int, place: str, topic: str) -> None:
         """Cache the fragments shared by records from the same partition and second."""
@@ -263,7 +270,11 @@ class SearchSink:
                 return value[1:] if value[1] == QUOTE else value.strip()[1:].lstrip(), has_time
         if record.headers != self._headers:
             self._headers = record.headers
-            fields = {FILE.get(name, name): _text(content) for name, content in record.headers}
+            fields = {
+                FILE.get(name, name): _text(content)
+                for name, content in record.headers
+                if name not in SCHEMA_HEADERS
+            }
             fields.pop("message", None)
             fields.pop("@timestamp", None)
             self._headers_json = msgspec.json.encode(fields)[1:-1] + (b"," if fields else b"")
@@ -307,15 +318,24 @@ class SearchSink:
             items = [item for entry in _decode_response(response.body).items for item in entry.items()]
         except msgspec.DecodeError:
             items = []
-        if len(items) != len(records):
+        owners = [  # the record of each action
+            (record, is_own)
+            for record in records
+            for is_own in chain([True], repeat(False, self._other_ids(record)))
+        ]
+        if len(items) != len(owners):
             raise ConnectorError(
                 f"{self._client.origin} did not return an OpenSearch or Elasticsearch bulk response"
             )
         refused += [
             (record, ValueError(str(item.error)))
-            for record, (verb, item) in zip(records, items, strict=True)
-            if item.error is not None and self._is_document_error(verb, item.status, item.error)
+            for (record, is_own), (verb, item) in zip(owners, items, strict=True)
+            if item.error is not None and self._is_document_error(verb, item.status, item.error) and is_own
         ]
+
+    def _other_ids(self, record: Record) -> int:
+        """Return the number of other spellings of a record's key, whose documents are deleted."""
+        return 0 if record.key is None or self._key_ignore else len(key_spellings(record)) - 1
 
     def _is_document_error(self, verb: str, status: int, error: _Error) -> bool:
         """Return whether an item's error is caused by the document.

@@ -14,7 +14,12 @@ from streamlog import Record, connectors
 from streamlog.connectors.databases import query_source
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
-from tests.connectors.databases import test_column_types, test_query_source, test_sql_sink
+from tests.connectors.databases import (
+    test_column_types,
+    test_query_source,
+    test_registered_rows,
+    test_sql_sink,
+)
 from tests.connectors.databases.helpers import dead_letters, engine_for, export, run, sa, send, send_records
 from tests.connectors.postgres import served
 
@@ -22,7 +27,7 @@ __all__ = ["cluster"]
 
 globals().update(
     (name, test)
-    for module in (test_column_types, test_query_source, test_sql_sink)
+    for module in (test_column_types, test_query_source, test_registered_rows, test_sql_sink)
     for name, test in vars(module).items()
     if name.startswith("test_") and "url" in test.__code__.co_varnames[: test.__code__.co_argcount]
 )
@@ -402,3 +407,15 @@ def test_tombstones_for_typed_keys(cluster, url: str, kind: str, values: list) -
     send(cluster, "t", *((one, one) for one in keys), (keys[0], None), (keys[1], None))
     export(cluster, url, "t", max_poll_records=3)
     assert run(url, "SELECT count(*) FROM t") == [(1,)]
+
+
+@only_postgresql
+def test_postgresql_guesses_no_date_or_zone(cluster, url: str) -> None:
+    run(url, "CREATE DOMAIN day AS date", "CREATE TABLE t (due day, span daterange, at timestamptz)")
+    good = {"due": "2026-04-03", "span": "[2026-04-03,)", "at": "2026-01-05 10:00"}
+    send(cluster, "t", (None, {"due": "03/04/2026"}), (None, {"span": "[03/04/2026,)"}), (None, good))
+    export(cluster, f"{url}?options=-ctimezone%3DEST5", "t", errors_deadletterqueue_topic_name="letters")
+    assert run(url, "SELECT due::text, (at AT TIME ZONE 'UTC')::text FROM t") == [
+        ("2026-04-03", "2026-01-05 10:00:00")
+    ]
+    assert len(dead_letters(cluster)) == 2

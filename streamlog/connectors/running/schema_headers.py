@@ -1,0 +1,69 @@
+"""The headers in which `registered_records` describes a record's schemas to a sink. They are never stored."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+from typing import Final
+
+import msgspec
+
+from streamlog.record import Record
+from streamlog.values.keys import unquoted
+from streamlog.values.shapes import TypeShape
+
+VALUE_SCHEMA: Final = "streamlog.value-schema"
+KEY_VERSIONS: Final = "streamlog.key-versions"
+SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS)
+
+
+class ValueSchema(msgspec.Struct, frozen=True):
+    """The columns of a value's schema."""
+
+    shapes: dict[str, TypeShape]
+    """The kind, precision and scale of each field."""
+    may_have_decimals: bool
+    omitted: tuple[str, ...] = ()
+    """The optional JSON properties that this value lacks."""
+
+
+class KeyVersions(msgspec.Struct, frozen=True):
+    """One key in the versions of its schema."""
+
+    spellings: list[str]
+    """The key in each version that holds it exactly, oldest first."""
+    added: list[str] = []
+    """The fields that distinguish it from all keys of another version."""
+
+
+@lru_cache(256)
+def _value_schema(header: bytes) -> ValueSchema:
+    return msgspec.json.decode(header, type=ValueSchema)
+
+
+def value_schema(record: Record) -> ValueSchema | None:
+    """Return the schema of a record's value, or None if it had none."""
+    for name, content in record.headers:
+        if name == VALUE_SCHEMA and content:
+            return _value_schema(content)
+    return None
+
+
+def key_versions(record: Record) -> KeyVersions | None:
+    """Return the versions of a record's key, or None if it has only one or a transform has replaced it."""
+    for name, content in record.headers:
+        if name == KEY_VERSIONS and content:
+            found = msgspec.json.decode(content, type=KeyVersions)
+            return found if record.key in map(str.encode, found.spellings) else None
+    return None
+
+
+def key_spellings(record: Record) -> list[str]:
+    """Return the strings under which a destination may hold a record's key, starting with the one to write.
+
+    Invalid UTF-8 is escaped, so that binary keys remain distinct.
+    """
+    own = record.key.decode("utf-8", "backslashreplace")
+    versions = key_versions(record) if record.headers else None
+    if versions is None:
+        return [own[1:-1], own] if own[:1] == '"' and unquoted(record.key) != record.key else [own]
+    return list(dict.fromkeys(versions.spellings if own[:1] == '"' else [own, *versions.spellings]))

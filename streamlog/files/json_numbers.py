@@ -1,0 +1,34 @@
+"""Decode and prepare JSON so that writing it again changes no number."""
+
+from __future__ import annotations
+
+from decimal import Decimal
+from math import isfinite
+from typing import Any, Final
+
+import msgspec
+
+from streamlog.values.numbers import FLOAT_DIGITS, parse_fraction
+
+
+def _fraction(literal: str) -> float | Decimal:
+    """Like `parse_fraction`, but do not take a decimal of 17 digits for the long form of a float."""
+    number = parse_fraction(literal)
+    return (
+        number
+        if len(literal) <= FLOAT_DIGITS or Decimal(str(number)) == Decimal(literal)
+        else Decimal(literal)
+    )
+
+
+LOSSLESS: Final = msgspec.json.Decoder(float_hook=_fraction)
+"""A decoder whose fractions are floats if those are written back as the same number, and otherwise decimals."""
+
+
+def with_finite_numbers(value: Any) -> Any:
+    """Replace NaN and the infinities in a value with strings, because JSON would turn them into null."""
+    if isinstance(value, float) and not isfinite(value):
+        return str(Decimal(value))
+    if isinstance(value, dict):
+        return {name: with_finite_numbers(item) for name, item in value.items()}
+    return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value

@@ -1,0 +1,121 @@
+"""Registered keys and values in the file, Parquet and search sinks."""
+
+from __future__ import annotations
+
+import csv
+import json
+from decimal import Decimal
+from uuid import UUID
+
+import pytest
+
+from streamlog import connectors
+from tests.connectors.databases.helpers import send
+from tests.connectors.http_server import serving
+from tests.connectors.registered import KEY_VERSIONS, TIMESTAMP, UUID_KEY, encoded
+from tests.schemas.samples import decimal, field, record
+
+parquet = pytest.importorskip("pyarrow.parquet")
+ONE = str(UUID(int=1))
+
+
+def copy(cluster, sink, **options) -> None:
+    with connectors.Worker(cluster) as worker:
+        worker.sink("copy", sink, "t", **options)
+        worker.run(stop_at_end=True)
+
+
+def column(folder, name: str) -> list:
+    files = sorted(folder.glob("*.parquet"))
+    assert len({parquet.read_schema(file).field(name).type for file in files}) == 1
+    return [value for file in files for value in parquet.read_table(file)[name].to_pylist()]
+
+
+@pytest.mark.parametrize("number", ["1234.123456789012345678", "0.10000000000000001"])
+def test_decimals_keep_their_digits_at_any_depth(cluster, tmp_path, number: str) -> None:
+    kind = decimal(38, len(number.partition(".")[2]))
+    schema = record(field("n", kind), field("all", {"type": "array", "items": kind}))
+    send(cluster, "t", (None, encoded(cluster, "t-value", schema, {"n": number, "all": [number]})))
+    send(cluster, "t", (None, f'{{"n": {number},\n"all": [{number}]}}'.encode()))
+    for sink in (
+        connectors.file(tmp_path / "a.csv"),
+        connectors.file(tmp_path / "a.jsonl"),
+        connectors.parquet(tmp_path),
+    ):
+        copy(cluster, sink)
+    assert (
+        list(csv.reader((tmp_path / "a.csv").read_text().splitlines()))[1:] == [[number, f"[{number}]"]] * 2
+    )
+    assert (tmp_path / "a.jsonl").read_text() == f'{{"n":{number},"all":[{number}]}}\n' * 2
+    assert (column(tmp_path, "n"), column(tmp_path, "all")) == ([Decimal(number)] * 2, [f"[{number}]"] * 2)
+
+
+@pytest.mark.parametrize("first", [decimal(38, 9), decimal(10, 2)])
+def test_parquet_decimal_holds_every_value_of_its_schema(cluster, tmp_path, first) -> None:
+    values = [(first, "9.5"), (decimal(38, 9), str(10**21)), (first, "0.25")]
+    for kind, number in values:
+        send(cluster, "t", (None, encoded(cluster, "t-value", record(field("n", kind)), {"n": number})))
+        copy(cluster, connectors.parquet(tmp_path))
+    assert column(tmp_path, "n") == [Decimal(number) for _, number in values]
+
+
+def test_parquet_column_has_its_type_while_null_and_becomes_text_with_a_warning(
+    cluster, tmp_path, caplog
+) -> None:
+    send(
+        cluster,
+        "t",
+        (None, encoded(cluster, "t-value", record(field("at", ["null", TIMESTAMP])), {"at": None})),
+    )
+    copy(cluster, connectors.parquet(tmp_path))
+    assert (
+        str(parquet.read_schema(next(tmp_path.glob("*.parquet"))).field("at").type) == "timestamp[us, tz=UTC]"
+    )
+    send(cluster, "t", (None, encoded(cluster, "t-value", record(field("at", "boolean")), {"at": True})))
+    copy(cluster, connectors.parquet(tmp_path))
+    assert (
+        column(tmp_path, "at") == [None, "true"]
+        and "'at' of the Parquet files has become text" in caplog.text
+    )
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_parquet_key_has_one_spelling_unless_the_files_have_others(cluster, tmp_path, is_old: bool) -> None:
+    send(cluster, "t", (b"first", {"n": 1}))
+    copy(cluster, connectors.parquet(tmp_path))
+    for position in (tmp_path / "_positions").iterdir() if is_old else ():
+        position.write_text(position.read_text().replace("plain key", "string"))
+    send(cluster, "t", (encoded(cluster, "t-key", UUID_KEY, ONE), {"n": 2}))
+    copy(cluster, connectors.parquet(tmp_path))
+    assert column(tmp_path, "key") == ["first", f'"{ONE}"' if is_old else ONE]
+
+
+@pytest.mark.parametrize("format", KEY_VERSIONS)
+def test_key_in_two_versions_is_one_key(cluster, tmp_path, format: str) -> None:
+    old, new, default = KEY_VERSIONS[format]
+    keys = [
+        (old, {"id": 7}),
+        (new, {"id": 7, "region": "us"}),
+        (new, {"id": 7, "region": default}),
+        (UUID_KEY, ONE),
+    ]
+    send(cluster, "t", *[(encoded(cluster, "t-key", *key), {"n": n}) for n, key in enumerate(keys)])
+    copy(cluster, connectors.parquet(tmp_path))
+    assert column(tmp_path, "key") == ['{"id":7}', '{"id":7,"region":"us"}', '{"id":7}', ONE]
+    index = {f'"{ONE}"': -1}
+
+    def bulk(request):
+        lines, items = map(json.loads, request.body.splitlines()), []
+        for line in lines:
+            [(verb, action)] = line.items()
+            items.append({verb: {"status": 200}})
+            if verb == "delete":
+                index.pop(action["_id"], None)
+            else:
+                index[action["_id"]] = next(lines)["n"]
+        return 200, {}, json.dumps({"errors": True, "items": items}).encode()
+
+    with serving(bulk) as server, connectors.Worker(cluster) as worker:
+        worker.sink("index", connectors.search(f"{server.url}/t"), "t")
+        worker.run(stop_at_end=True)
+    assert sorted(index.values()) == [1, 2, 3] and index[ONE] == 3
