@@ -3,7 +3,8 @@
     {"key": "k", "value": {"n": 1}, "headers": [["a", "b"]], "timestamp": 1714564800000}     a full record
     {"n": 1}                                                                                 only a value
 
-Data that is not valid UTF-8 is written as {"base64": "..."}.
+Data that is not valid UTF-8 is written as {"base64": "..."}. If `consume` has decoded registered data, the
+field "stored_bytes" has the key, value or headers as they are stored.
 """
 
 from __future__ import annotations
@@ -20,7 +21,9 @@ from streamlog.record import Record
 
 FIELDS: Final = frozenset(Record.__struct_fields__)
 """The field names of a record in JSON."""
+STORED: Final = "stored_bytes"
 _LOCATION: Final = frozenset({"topic", "partition", "offset"})
+_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
 _SECONDS: Final = range(10**9, 10**10)
 """The years 2001 to 2286 in seconds since the epoch. As milliseconds, these would all be in early 1970."""
 
@@ -29,11 +32,18 @@ class BadLine(ValueError):
     """A line of input is not in the expected format."""
 
 
+class DecodedRecord(Record, frozen=True):
+    """A record whose registered key or value has been replaced with JSON."""
+
+    stored: Record = Record()
+
+
 def parse_json(
     text: bytes,
     envelopes: bool = True,
     warn: Callable[[str], object] | None = None,
     expects_records: bool = False,
+    note_time: Callable[[str, int], object] | None = None,
 ) -> Record:
     """Convert a JSON document to a record, or raise BadLine.
 
@@ -46,12 +56,16 @@ def parse_json(
         envelopes: If false, every document becomes a value.
         warn: Called with a predicate if an object that describes a record looks more like data.
         expects_records: Whether a timestamp with a string value is taken for a record without a warning.
+        note_time: Called with a timestamp that is a string, and with its milliseconds.
     """
     try:
         document = msgspec.json.decode(text)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise BadLine(f"invalid JSON: {error}{_excerpt(text, str(error))}") from None
-    if not envelopes or not isinstance(document, dict) or not document or document.keys() - FIELDS:
+    if not envelopes or not isinstance(document, dict):
+        return Record(value=text)
+    stored = document.pop(STORED) if isinstance(document.get(STORED), dict) else None
+    if not document or document.keys() - FIELDS:
         return Record(value=text)
     if warn is not None and "value" in document and _resembles_data(document, expects_records):
         warn(
@@ -63,10 +77,24 @@ def parse_json(
             f'the object has {" and ".join(map(repr, document))} but no "value" (use null for a tombstone, '
             "or --no-envelopes to store the object whole)"
         )
+    timestamp = _timestamp(document)
+    if note_time is not None and isinstance(document.get("timestamp"), str):
+        note_time(document["timestamp"], timestamp)
+    if not {type(document.get("key")), type(document["value"])}.isdisjoint((dict, list, float)):
+        from streamlog.files.json_numbers import LOSSLESS
+
+        document = LOSSLESS.decode(text)
+    record = _record(document, timestamp)
+    if stored is None:
+        return record
+    return DecodedRecord(**msgspec.structs.asdict(record), stored=_record(document | stored, timestamp))
+
+
+def _record(document: dict[str, Any], timestamp: int) -> Record:
     return Record(
         key=_data("key", document.get("key")),
         value=_data("value", document["value"]),
-        timestamp=_timestamp(document),
+        timestamp=timestamp,
         headers=_headers(document.get("headers")),
     )
 
@@ -133,7 +161,7 @@ def _data(field: str, given: Any) -> bytes | None:
             return b64decode(given["base64"], validate=True)
         except (ValueError, TypeError):
             raise BadLine(f'"{field}" is not valid base64') from None
-    return msgspec.json.encode(given)
+    return _encode(given)
 
 
 def _headers(given: Any) -> tuple[tuple[str, bytes | None], ...]:
@@ -159,3 +187,15 @@ def time_ms(text: str) -> int | None:
     except (ValueError, OverflowError, OSError):
         return None
     return milliseconds if milliseconds >= 0 else None
+
+
+def local_time_note(text: str, milliseconds: int) -> str | None:
+    """Describe the instant that `time_ms` has returned for a time, or return None if the time has a zone."""
+    from datetime import timedelta
+
+    from streamlog.values.times import EPOCH, timestamp_of
+
+    if timestamp_of(text).tzinfo is not None:
+        return None
+    instant = (EPOCH + timedelta(milliseconds=milliseconds)).isoformat(" ")[:-6]
+    return f"{text} has no time zone, so it is read as local time: {instant} UTC"

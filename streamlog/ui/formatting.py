@@ -105,6 +105,11 @@ def parse_time(text: str) -> int:
     return max(0, epoch_ms(parsed))
 
 
+def instant(text: str) -> str:
+    """Format the instant that `parse_time` uses for a time."""
+    return f"{timestamp(parse_time(text)).removesuffix('.000')} UTC"
+
+
 def visible(text: str, characters_max: int = 200) -> str:
     """Truncate text, and replace the characters that a browser would hide or act on with their escapes."""
     if len(text) > characters_max:

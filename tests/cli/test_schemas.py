@@ -88,3 +88,29 @@ def test_serve_prints_the_address_and_requires_its_users(process, tmp_path):
 def test_encoding_and_type_of_a_schema_file_are_detected(tmp_path, text, type, encoding):
     (tmp_path / "schema").write_bytes(text.encode(encoding))
     assert read_schema(str(tmp_path / "schema"), None) == (text, type)
+
+
+def test_unchanged_record_keeps_its_bytes_through_a_pipe(cli, order):
+    assert cli("schemas", "register", "orders-key", "-", stdin=b'"long"').code == 0
+    options = ["--create", "--format", "key-value", "--key-schema", "--schema", order]
+    assert cli("produce", "orders", *options, stdin=b'7\t{"id":1}\n').code == 0
+    line = cli("consume", "orders", "--json").out
+    copied = cli(
+        "produce", "copy", "--create", "--format", "json", stdin=line + line.replace(b"Oulu", b"Pori", 1)
+    )
+    assert "1 of the keys and values" in copied.err
+    [original], (same, edited) = (
+        cli("consume", name, "--json", "--no-decode").json_lines for name in ("orders", "copy")
+    )
+    assert (same["key"], same["value"], edited["key"]) == (
+        original["key"],
+        original["value"],
+        original["key"],
+    )
+    assert json.loads(edited["value"])["city"] == "Pori"
+
+
+def test_json_input_keeps_its_digits(cli):
+    line = b'{"key":"k","value":{"n":0.12345678901234567891}}'
+    assert cli("produce", "t", "--create", "--format", "json", stdin=line).code == 0
+    assert cli("consume", "t").out == b'{"n":0.12345678901234567891}\n'

@@ -13,6 +13,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import asdict
+
 from streamlog.cli.arguments import (
     Commands,
     add_command,
@@ -26,7 +28,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, partitions_of, reading, topic_of, writing
 from streamlog.cli.records.formats import CONSUME_FORMATS, make_format, record_format
-from streamlog.cli.records.offsets import END_HELP, HELP, Start, parse_end, parse_start
+from streamlog.cli.records.offsets import END_HELP, HELP, Start, note_local_times, parse_end, parse_start
 from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
 from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
@@ -35,6 +37,7 @@ from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import CommitFailedError, UnsupportedOperationError
 from streamlog.errors.wording import plural
+from streamlog.files.json_records import DecodedRecord
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime.clock import SystemClock
 
@@ -145,6 +148,7 @@ def add_parser(commands: Commands) -> None:
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Consume until the end of the log, the record limit, the timeout or a signal."""
     _check(arguments)
+    note_local_times(terminal, arguments.start, arguments.end)
     output = _output(arguments, terminal)
     opening = writing if arguments.group else reading
     with opening(arguments) as cluster, Interrupts() as interrupts:
@@ -175,7 +179,12 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 def _decoded(cluster: Any, records: list[Record]) -> list[Record]:
     """Replace the keys and values that have a registered schema with their JSON."""
     try:
-        return cluster.schemas.to_json(records) if may_have_schemas(cluster) else records
+        if not may_have_schemas(cluster):
+            return records
+        return [
+            record if record is stored else DecodedRecord(**asdict(record), stored=stored)
+            for record, stored in zip(cluster.schemas.to_json(records), records, strict=True)
+        ]
     except UnsupportedOperationError as error:
         raise CommandError(f"{error}; or use --no-decode to print the stored bytes") from None
 

@@ -16,7 +16,7 @@ from streamlog.cli.arguments import (
 )
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import reading, topic_of, writing
-from streamlog.cli.records.offsets import Start, parse_start
+from streamlog.cli.records.offsets import Start, note_local_times, parse_start
 from streamlog.cli.terminal import Terminal, show
 from streamlog.client.cluster.internals import backend_of
 from streamlog.core.group.lag import partition_lag
@@ -189,6 +189,7 @@ def _total(lags: dict[TopicPartition, int]) -> int | None:
 
 
 def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    note_local_times(terminal, arguments.to)
     opening = reading if arguments.dry_run else writing
     with opening(arguments) as cluster:
         known = arguments.group in cluster.groups

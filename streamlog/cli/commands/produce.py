@@ -32,6 +32,7 @@ from streamlog.cli.records.input_lines import STDIN, LineSource
 from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.records.schema_input import add_schema_arguments, encoder
 from streamlog.cli.terminal import Terminal
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.topic import Topic
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
@@ -145,6 +146,9 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         maker.needs_keys = "compact" in config_of(topic)["cleanup.policy"]
         maker.encode_key, maker.encode_value = (
             encoder(cluster, arguments, is_key) for is_key in (True, False)
+        )
+        maker.decode = lambda records: (
+            cluster.schemas.to_json(records) if may_have_schemas(cluster) else records
         )
         production = Production(cluster, topic, arguments, maker, options, interrupts, terminal)
         with terminal.progress("producing", total, "bytes") as progress:

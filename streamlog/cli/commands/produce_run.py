@@ -309,6 +309,14 @@ class Production:
             )
         if self._maker.envelope_warning is not None:
             terminal.warn(f"streamlog: the input {self._maker.envelope_warning}")
+        if self._maker.time_note is not None:
+            terminal.note(f"streamlog: the timestamp {self._maker.time_note}")
+        if self._maker.unregistered:
+            terminal.warn(
+                f"streamlog: {self._maker.unregistered} of the keys and values had a registered schema but were "
+                "written as plain JSON, because they were edited or this cluster does not have their schema id; "
+                "use --schema or --key-schema to encode them"
+            )
         if self._maker.record_like_count:
             terminal.warn(
                 f'streamlog: {plural(self._maker.record_like_count, "document")} with "key" and "value" also had other '

@@ -17,6 +17,7 @@ from streamlog.cli.terminal import Terminal, is_number, show
 from streamlog.client.rows import ResultWarning, Rows
 from streamlog.errors.wording import plural, readable
 from streamlog.files.csv_cells import csv_row
+from streamlog.files.json_numbers import with_finite_numbers
 
 MIN_WIDTH: Final = 16
 """The minimum width of a column whose values are wrapped."""
@@ -49,7 +50,7 @@ def _write_warnings(
 
 def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
     if format == "json":
-        terminal.document([row._asdict() for row in rows])
+        terminal.document([with_finite_numbers(row._asdict()) for row in rows])
     elif format == "csv":
         for line in (rows.columns, *rows):
             terminal.out.write(_csv(line))
@@ -88,7 +89,7 @@ def _write_streaming(rows: Rows, format: str, terminal: Terminal, printed: set[R
         if format == "table":
             terminal.line(aligned(show(cell(value)) for value in row))
         elif format == "json":
-            terminal.out.write(msgspec.json.encode(row._asdict()) + b"\n")
+            terminal.out.write(msgspec.json.encode(with_finite_numbers(row._asdict())) + b"\n")
         else:
             terminal.out.write(_csv(row))
         terminal.flush()

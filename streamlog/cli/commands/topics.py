@@ -20,7 +20,7 @@ from streamlog.cli.arguments import (
 )
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import is_url, partitions_of, reading, reject_internal, topic_of, writing
-from streamlog.cli.records.offsets import END_HELP, Start, parse_end
+from streamlog.cli.records.offsets import END_HELP, Start, note_local_times, parse_end
 from streamlog.cli.terminal import Terminal, show, size
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import admin_of, backend_of
@@ -306,6 +306,7 @@ def _confirm(arguments: argparse.Namespace, describe: Callable[[], str]) -> None
 
 
 def run_delete_records(arguments: argparse.Namespace, terminal: Terminal) -> int:
+    note_local_times(terminal, arguments.before)
     with writing(arguments) as cluster:
         topic = topic_of(cluster, arguments.topic, arguments.dir, suggest_create=False)
         partitions = [topic[number] for number in partitions_of(topic, arguments.partition)]

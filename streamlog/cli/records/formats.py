@@ -25,6 +25,7 @@ from streamlog.cli.records.input_lines import terminator
 from streamlog.cli.records.templates import EXAMPLE, BadTemplate, from_kcat, parse_template
 from streamlog.cli.terminal import when
 from streamlog.errors.wording import closest, readable
+from streamlog.files.json_records import STORED, DecodedRecord
 from streamlog.record import Record
 
 NULL: Final = b"null"
@@ -105,7 +106,7 @@ def _newline(record: Record) -> bytes:
 
 def record_document(record: Record) -> dict[str, Any]:
     """Convert a record to a JSON object."""
-    return {
+    document = {
         "topic": record.topic,
         "partition": record.partition,
         "offset": record.offset,
@@ -114,6 +115,10 @@ def record_document(record: Record) -> dict[str, Any]:
         "value": text_or_base64(record.value),
         "headers": [[name, text_or_base64(value)] for name, value in record.headers],
     }
+    if isinstance(record, DecodedRecord):
+        stored = record_document(record.stored)
+        document[STORED] = {name: data for name, data in stored.items() if data != document[name]}
+    return document
 
 
 def text_or_base64(data: bytes | None) -> str | dict[str, str] | None:

@@ -6,8 +6,9 @@ import argparse
 import re
 from typing import Final, NamedTuple
 
+from streamlog.cli.terminal import Terminal
 from streamlog.errors.wording import closest
-from streamlog.files.json_records import time_ms
+from streamlog.files.json_records import local_time_note, time_ms
 
 HELP: Final = (
     "earliest, latest, an OFFSET, -N (the last N records of each partition), @MS (ms since the epoch), "
@@ -31,6 +32,8 @@ class Start(NamedTuple):
 
     kind: str
     number: int = 0
+    note: str | None = None
+    """The instant that was used for a time without a zone."""
 
     @property
     def reset(self) -> str | int:
@@ -61,7 +64,14 @@ def parse_start(text: str, allowed: str = HELP) -> Start:
         near = closest(text, ("earliest", "latest"))
         hint = f"; did you mean {near!r}?" if near else ""
         raise argparse.ArgumentTypeError(f"invalid position {text!r}: expected {allowed}{hint}")
-    return Start("timestamp", timestamp_ms)
+    return Start("timestamp", timestamp_ms, local_time_note(text, timestamp_ms))
+
+
+def note_local_times(terminal: Terminal, *positions: Start | None) -> None:
+    """Print the instant of each position that was given as a time without a zone."""
+    for position in positions:
+        if position is not None and position.note is not None:
+            terminal.note(f"streamlog: {position.note}")
 
 
 def parse_end(text: str) -> Start:

@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import argparse
 import os
+from collections.abc import Callable
 from typing import Final
+
+from msgspec.structs import replace
 
 from streamlog.cli.records.input_lines import UNTERMINATED
 from streamlog.cli.records.key_pattern import KeyPattern
 from streamlog.cli.records.schema_input import Encode
 from streamlog.files.documents import Entries
-from streamlog.files.json_records import BadLine, parse_json, resembles_record
+from streamlog.files.json_records import BadLine, DecodedRecord, local_time_note, parse_json, resembles_record
 from streamlog.record import Headers, Record
 
 Pair = tuple[bytes | None, bytes | None]
+_FRAME_BYTES: Final = 5
+"""The size of the schema id with which registered data begins."""
 _NO_KEY: Final = "the topic is compacted, so every record needs a key, and this line has none"
 
 
@@ -38,6 +43,12 @@ class RecordMaker:
         self.encode_key: Encode | None = None
         self.encode_value: Encode | None = None
         """The conversions to registered data, for --key-schema and --schema."""
+        self.decode: Callable[[list[Record]], list[Record]] = lambda records: records
+        """The conversion of registered data to JSON in the destination cluster."""
+        self.unregistered = 0
+        """The number of keys and values from `consume` that were written as JSON instead of as registered data."""
+        self.time_note: str | None = None
+        """The instant that was used for the first timestamp without a zone."""
         self._envelopes = not arguments.no_envelopes
         self._separator = os.fsencode(arguments.separator) if arguments.format == "key-value" else b""
         self._pattern = None if arguments.key_regex is None else KeyPattern(arguments.key_regex)
@@ -83,17 +94,44 @@ class RecordMaker:
     def record(self, text: bytes, is_unterminated: bool = False) -> Record:
         """Return the record for a line or document. Raise BadLine if it is invalid."""
         if self.is_json:
-            parsed = parse_json(text, self._envelopes, self._note_envelope, expects_records=True)
+            parsed = parse_json(text, self._envelopes, self._note_envelope, True, self._note_time)
             self.record_like_count += self._envelopes and parsed.value is text and resembles_record(text)
             key, value = self._checked(self.key if parsed.key is None else parsed.key, parsed.value)
-            return Record(
+            record = Record(
                 "", self._partition, -1, parsed.timestamp, key, value, parsed.headers + self.headers
             )
+            return self._restored(record, parsed) if isinstance(parsed, DecodedRecord) else record
         key, value = self.pair(text)
         if self.encode_value is not None:  # the other headers describe the text, which is not stored
             return Record("", self._partition, -1, -1, key, value, self.headers)
         headers = self.headers + UNTERMINATED if is_unterminated else self.headers
         return Record("", self._partition, -1, -1, key, value, headers + self.row_headers)
+
+    def _restored(self, record: Record, given: DecodedRecord) -> Record:
+        """Restore the stored bytes that decode to the given JSON here, unless another schema is requested."""
+        stored, [decoded] = given.stored, self.decode([given.stored])
+        kept = set()
+        for part, encode in (("key", self.encode_key), ("value", self.encode_value)):
+            data, text, made = (getattr(version, part) for version in (stored, given, record))
+            is_same = text == getattr(decoded, part)
+            if is_same and (
+                made == text
+                if encode is None
+                else data and made and made[:_FRAME_BYTES] == data[:_FRAME_BYTES]
+            ):
+                record = replace(record, **{part: data})
+                kept.add(f"__{part}_schema_id")
+            elif encode is None and made is not None and text != data:
+                self.unregistered += 1
+        if len(kept) == 2 and decoded.headers == given.headers:
+            return replace(record, headers=stored.headers + self.headers)
+        frames = tuple(
+            header for header in stored.headers if header[0] in kept and header not in given.headers
+        )
+        return replace(record, headers=record.headers + frames)
+
+    def _note_time(self, text: str, milliseconds: int) -> None:
+        self.time_note = self.time_note or local_time_note(text, milliseconds)
 
     def _note_envelope(self, message: str) -> None:
         self.envelope_warning = message

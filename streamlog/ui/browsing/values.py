@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Iterator
 from datetime import date, time
@@ -13,6 +12,7 @@ import msgspec
 
 from streamlog import Record
 from streamlog.errors import StreamlogError
+from streamlog.files.json_numbers import with_finite_numbers
 from streamlog.ui.formatting import size, visible
 
 if TYPE_CHECKING:
@@ -109,15 +109,6 @@ def preview(value: Value, characters_max: int = CELL_CHARACTERS_MAX) -> str:
         return "0x" + visible(raw[: characters_max // 2].hex(), characters_max - 2)
     text = raw[: 4 * characters_max + 4].decode(errors="ignore")
     return visible(text, characters_max).replace("\n", " " if value.json else "\\n")
-
-
-def with_finite_numbers(value: Any) -> Any:
-    """Replace NaN and the infinities in a value with strings, because JSON would turn them into null."""
-    if isinstance(value, float) and not math.isfinite(value):
-        return str(Decimal(value))
-    if isinstance(value, dict):
-        return {name: with_finite_numbers(item) for name, item in value.items()}
-    return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value
 
 
 def as_text(value: Any) -> str:

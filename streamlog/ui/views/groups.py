@@ -10,7 +10,7 @@ from werkzeug.exceptions import BadRequest, NotFound
 from streamlog import TopicPartition
 from streamlog.errors import StreamlogError
 from streamlog.ui.charts import Line, line_chart, sparkline
-from streamlog.ui.formatting import DAY_MS, count_of, duration, parse_time, visible
+from streamlog.ui.formatting import DAY_MS, count_of, duration, instant, parse_time, visible
 from streamlog.ui.sampling.groups import TIMEOUT_MS, GroupSample
 from streamlog.ui.views import health
 from streamlog.ui.views.pages import (
@@ -121,7 +121,8 @@ def _preview(group: GroupSample) -> dict[str, Any]:
         {"topic": tp.topic, "partition": tp.partition, "committed": committed.get(tp), "new": offset}
         for tp, offset in sorted(target.items())
     ]
-    return {"error": None, "changes": changes}
+    time = instant(request.args["value"]) if request.args.get("to") == "time" else None
+    return {"error": None, "changes": changes, "time": time}
 
 
 @action(blueprint, "/group/reset")

@@ -22,7 +22,7 @@ from streamlog.ui.browsing import export
 from streamlog.ui.browsing.histogram import Bars, Histogram
 from streamlog.ui.browsing.scanning import Filter, Ranges, Scanner
 from streamlog.ui.browsing.search import Follow, Found, Listing, RecordPreview, Search, length
-from streamlog.ui.formatting import DAY_MS, parse_time
+from streamlog.ui.formatting import DAY_MS, instant, parse_time
 from streamlog.ui.sampling.partitions import TopicSample
 from streamlog.ui.views.pages import (
     action,
@@ -222,6 +222,11 @@ def messages(name: str) -> Response:
         "topic": heading(topic),
         "records": found.entries,
         "columns": kinds,
+        "times": {
+            part: instant(request.args[part])
+            for part in ("since", "until", "at")
+            if request.args.get(part) and (part != "at" or start == "time")
+        },
         "search": {
             "id": job.id,
             "is_running": is_running,

@@ -12,6 +12,8 @@ from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import Cluster, Record
 from streamlog.errors import OffsetOutOfRangeError, StreamlogError
+from streamlog.schemas import frames
+from streamlog.schemas.registry import registry_of
 from streamlog.ui.browsing import values
 from streamlog.ui.browsing.values import Value, decode, decode_plain, preview
 from streamlog.ui.formatting import size, visible
@@ -28,6 +30,7 @@ from streamlog.ui.views.pages import (
     url,
 )
 from streamlog.ui.views.topics import check_online, find_topic, heading
+from streamlog.values.shapes import decode_exactly
 
 HEADERS_MAX: Final = 100
 EDITED_BYTES_MAX: Final = 1_000_000
@@ -35,6 +38,8 @@ KEY_BYTES_MAX: Final = 1_000
 """The longest key that fits in the URL of a search for the same key."""
 SEND_MS: Final = 10_000
 FORMATS: Final = ("text", "json", "hex", "null", "schema")
+OWN_SCHEMA: Final = "schema:"
+"""The prefix of the format that uses the schema of a record, whose position follows."""
 _POSITION: Final = re.compile(r"(\d{1,9})@(\d{1,18})")
 
 blueprint = Blueprint("records", __name__)
@@ -129,14 +134,14 @@ def download_part(name: str) -> Response:
 # -- producing -----------------------------------------------------------------------------------------------
 
 
-def _editable(value: Value, has_subject: bool) -> tuple[str, str]:
+def _editable(value: Value, position: str) -> tuple[str, str]:
     """Return a key or value as form text and its format, such that sending it unchanged loses nothing."""
     if value.raw is None:
         return "", "null"
     if len(value.raw) > EDITED_BYTES_MAX:
         raise BadRequest(f"Keys and values above {size(EDITED_BYTES_MAX)} cannot be edited.")
-    if value.schema_id is not None and value.json is not None and has_subject:
-        return msgspec.json.format(value.json, indent=2).decode(), "schema"
+    if value.schema_id is not None and value.json is not None:
+        return msgspec.json.format(value.json, indent=2).decode(), f"{OWN_SCHEMA}{position}"
     if (
         value.format == "Binary" or value.schema_id is not None or b"\r" in value.raw
     ):  # forms change line endings
@@ -169,16 +174,41 @@ def produce_form(name: str) -> Response:
         record = find_record(topic, request.args["record"])
         for part in subjects:
             value = decode(site.cluster, record, is_key=part == "key")
-            form[part], form["messages"][part] = _editable(value, subjects[part]), value.message
-        replaced = {f"__{part}_schema_id" for part in subjects if form[part][1] == "schema"}
-        lines = [_header_line(*header) for header in record.headers if header[0] not in replaced]
+            form[part], form["messages"][part] = _editable(value, request.args["record"]), value.message
+        lines = [_header_line(*header) for header in record.headers]
         form.update(partition=record.partition, headers="\n".join(lines))
     data = {"topic": heading(topic), "form": form, "subjects": subjects}
     return render("produce.html", data, is_live=False)
 
 
+def _like(cluster: Cluster, record: Record, part: str, text: str) -> bytes:
+    """Encode JSON with the schema of a record's key or value. If it is unchanged, return the record's bytes."""
+    raw: bytes = getattr(record, part)
+    decoded = cluster.schemas.decode(record, key=part == "key")
+    if decoded is None:
+        raise BadRequest(f"The {part} of the original record has no registered schema.")
+    writer = registry_of(cluster).writer(decoded.schema, decoded.message)
+    framed = frames.with_header_frame(raw, record.headers, frames.header_name(part == "key"))
+    start = registry_of(cluster).decoder.writer(framed)[1] - (len(framed) - len(raw))
+    try:
+        if msgspec.json.format(text.encode(), indent=-1) == msgspec.json.format(decoded.json, indent=-1):
+            return raw
+        edited, unedited = (writer.codec.encode_json(decode_exactly(data)) for data in (text, decoded.json))
+    except (ValueError, RecursionError) as error:
+        raise BadRequest(f"The {part} does not match its schema: {error}") from None
+    if decoded.schema.type != "JSON" and sorted(unedited) != sorted(raw[start:]):  # maps have no fixed order
+        raise BadRequest(
+            f"The {part} has data that its JSON does not show, such as the branch of a union, so editing it "
+            "could change other fields. To send it anyway, choose the format that uses the latest schema."
+        )
+    return raw[:start] + edited
+
+
 def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:
-    text, kind = request.form.get(part, "").replace("\r\n", "\n"), choice(f"{part}_format", FORMATS)
+    text, kind = request.form.get(part, "").replace("\r\n", "\n"), request.form.get(f"{part}_format", "")
+    if kind.startswith(OWN_SCHEMA):
+        return _like(cluster, find_record(find_topic(topic), kind.removeprefix(OWN_SCHEMA)), part, text)
+    kind = choice(f"{part}_format", FORMATS)
     if part == "key" and not text and "key_format" not in request.form:
         return None
     if kind == "null":
@@ -218,6 +248,10 @@ def produce(name: str) -> str:
         check_online(topic, number)
     key, value = (_encoded(site.cluster, name, part) for part in ("key", "value"))
     headers = [_header(line) for line in re.split(r"\r?\n", request.form.get("headers", "")) if line.strip()]
+    replaced = [
+        f"__{part}_schema_id" for part in ("key", "value") if request.form.get(f"{part}_format") == "schema"
+    ]
+    headers = [header for header in headers if header[0] not in replaced]
     timeouts = {"max_block_ms": SEND_MS, "request_timeout_ms": SEND_MS // 2, "delivery_timeout_ms": SEND_MS}
     with site.changing() as cluster, cluster.producer(timeouts, client_id="streamlog-ui") as producer:
         sent = producer.send(name, value, key=key, partition=number, headers=headers).result()

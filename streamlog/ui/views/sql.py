@@ -15,9 +15,10 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog.errors import ReadOnlyError, SqlError
+from streamlog.files.json_numbers import with_finite_numbers
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query
-from streamlog.ui.browsing.values import as_text, cell, with_finite_numbers
+from streamlog.ui.browsing.values import as_text, cell
 from streamlog.ui.charts import COLORS, Chart, Line, bar_chart, line_chart, value_ticks
 from streamlog.ui.formatting import compact, number, timestamp, visible
 from streamlog.ui.views.pages import (

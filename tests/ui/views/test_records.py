@@ -6,6 +6,7 @@ from pathlib import Path
 from urllib.parse import quote_plus
 
 import streamlog
+from tests.schemas.samples import CITY, ID, field, record
 from tests.ui.consoles import Client, client_of
 from tests.ui.hostile import NAME, VALUES, write_hostile
 
@@ -83,7 +84,7 @@ def test_sending_an_unedited_record_copies_it(cluster: streamlog.Cluster, client
 
 def test_registered_values_are_edited_as_json(shop: Path) -> None:
     with streamlog.open(shop) as cluster, client_of(cluster, allow_changes=True) as client:
-        assert client.json("/topics/payments/produce?record=0@0")["form"]["value"][1] == "schema"
+        assert client.json("/topics/payments/produce?record=0@0")["form"]["value"][1] == "schema:0@0"
         resend(client, "payments", 0)
         assert (
             "city"
@@ -121,3 +122,38 @@ def test_invalid_records_are_not_sent(cluster: streamlog.Cluster, client: Client
     client.post("/topics/t/produce", 400, value="x" * 2_000_000)
     client.post("/topics/t/produce", 404, value="x", partition=1)
     assert cluster.topic("t")[0].high_watermark == 0
+
+
+def test_registered_record_is_sent_with_its_own_schema(cluster: streamlog.Cluster, client: Client) -> None:
+    kinds = [{"type": "record", "name": name, "fields": [field("n", "int")]} for name in ("Credit", "Debit")]
+    frame = b"\0" + cluster.schemas.register("t-value", record(ID, field("kind", kinds))).id.to_bytes(
+        4, "big"
+    )
+    cluster.schemas.register("t-value", record(ID, field("kind", kinds), CITY))
+    cluster.create_topic("t")
+    with cluster.producer() as producer:
+        producer.send("t", frame + b"\2\0\2")
+        producer.send("t", frame + b"\2\2\2")
+        producer.send("t", b"\2\0\2", headers=[("__value_schema_id", frame), ("a", b"b")])
+    client.sample()
+    for offset in range(3):
+        resend(client, "t", offset)
+    edited = '{"id": 2, "kind": {"n": 1}}'
+    client.post("/topics/t/produce", value=edited, value_format="schema:0@0")
+    assert "branch" in client.post("/topics/t/produce", 400, value=edited, value_format="schema:0@1").text
+    client.post("/topics/t/produce", 400, value='{"id": "x"}', value_format="schema:0@0")
+    sent = [(one.value, one.headers) for one in cluster.topic("t")[0].read()]
+    assert sent[3:] == [*sent[:3], (frame + b"\4\0\2", ())]
+    client.page("/topics/t/produce?record=0@1", 'value="schema:0@1" selected')
+
+
+def test_pages_show_the_instant_of_a_time(cluster: streamlog.Cluster, client: Client) -> None:
+    cluster.create_topic("t")
+    cluster.consumer_group("g", ["t"]).reset_offsets("earliest")
+    client.sample()
+    for url in (
+        "/topics/t/messages?since=",
+        "/topics/t/messages?from=time&at=",
+        "/group?name=g&to=time&value=",
+    ):
+        client.page(f"{url}2026-01-05T10:00", "2026-01-05 10:00:00 UTC")
