@@ -10,6 +10,14 @@ import msgspec
 
 from streamlog.values.numbers import FLOAT_DIGITS, parse_fraction
 
+_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
+
+
+def may_be_inexact(content: bytes) -> bool:
+    """Return whether JSON may contain a number that `float` would round. This is much faster than parsing."""
+    digits = content.translate(_DIGITS_TO_ZERO)
+    return b"0" * (FLOAT_DIGITS + 1) in digits or (b"-" in digits and b"e-000" in digits)
+
 
 def _fraction(literal: str) -> float | Decimal:
     """Like `parse_fraction`, but do not take a decimal of 17 digits for the long form of a float."""

@@ -40,18 +40,11 @@ _UNCLEAR_BOUND: Final = re.compile(r"""[\[(,]\s*"?\s*(?!\d{4,}-\d\d-\d\d|[+-]?in
 """A bound of a range that does not begin with an ISO 8601 date."""
 _DURATION: Final = re.compile(r"-?\d+:\d\d:\d\d(\.\d+)?")
 """PostgreSQL's times include 24:00:00, and MySQL's range from -838:59:59 to 838:59:59."""
-_DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
 
 
 def json_text(value: Any) -> str:
     """Serialize a value as a JSON string."""
     return ENCODER.encode(value).decode()
-
-
-def may_be_inexact(content: bytes) -> bool:
-    """Return whether JSON may contain a number that `float` would round. This is much faster than parsing."""
-    digits = content.translate(_DIGITS_TO_ZERO)
-    return b"0" * (FLOAT_DIGITS + 1) in digits or (b"-" in digits and b"e-000" in digits)
 
 
 def warn_of_text(column: str, destination: str) -> None:

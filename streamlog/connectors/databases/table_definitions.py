@@ -193,7 +193,8 @@ class TableDefinitions:
         first = next((entry for entry in entries if entry.key), None)
         if first is not None and isinstance(first.key, dict):
             complete = [key for key in first.all_keys() if None not in key.values()]
-            return list(max(complete, key=len) if complete else first.key)
+            widest = max(complete or [first.key], key=len)
+            return list(widest)
         keyed = [(entry.fields or {}, entry.key) for entry in entries if isinstance(entry.key, str)]
         if not keyed:
             return []

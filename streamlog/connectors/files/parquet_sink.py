@@ -22,7 +22,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import json_text, may_be_inexact, warn_of_text
+from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
@@ -47,7 +47,7 @@ from streamlog.connectors.running.sink_connector import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.column_types import ColumnTypes, types_of
-from streamlog.files.json_numbers import LOSSLESS
+from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.record import NO_TIMESTAMP, Record
 from streamlog.values.keys import unquoted
 from streamlog.values.numbers import parse_fraction

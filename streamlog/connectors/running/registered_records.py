@@ -19,12 +19,11 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases.column_values import may_be_inexact
 from streamlog.connectors.running.schema_headers import KEY_VERSIONS, VALUE_SCHEMA, KeyVersions, ValueSchema
 from streamlog.errors import DeserializationError
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.files.column_types import HEADER, SCHEMA_TYPES
-from streamlog.files.json_numbers import LOSSLESS
+from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import Registry, json_of, registry_of, with_data
 from streamlog.values.identity import identity

@@ -12,8 +12,6 @@ from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import Cluster, Record
 from streamlog.errors import OffsetOutOfRangeError, StreamlogError
-from streamlog.schemas import frames
-from streamlog.schemas.registry import registry_of
 from streamlog.ui.browsing import values
 from streamlog.ui.browsing.values import Value, decode, decode_plain, preview
 from streamlog.ui.formatting import size, visible
@@ -30,7 +28,6 @@ from streamlog.ui.views.pages import (
     url,
 )
 from streamlog.ui.views.topics import check_online, find_topic, heading
-from streamlog.values.shapes import decode_exactly
 
 HEADERS_MAX: Final = 100
 EDITED_BYTES_MAX: Final = 1_000_000
@@ -40,6 +37,8 @@ SEND_MS: Final = 10_000
 FORMATS: Final = ("text", "json", "hex", "null", "schema")
 OWN_SCHEMA: Final = "schema:"
 """The prefix of the format that uses the schema of a record, whose position follows."""
+_ID_BYTES, _GUID_BYTES = 5, 17
+"""The sizes of the two prefixes that identify a schema."""
 _POSITION: Final = re.compile(r"(\d{1,9})@(\d{1,18})")
 
 blueprint = Blueprint("records", __name__)
@@ -187,21 +186,27 @@ def _like(cluster: Cluster, record: Record, part: str, text: str) -> bytes:
     decoded = cluster.schemas.decode(record, key=part == "key")
     if decoded is None:
         raise BadRequest(f"The {part} of the original record has no registered schema.")
-    writer = registry_of(cluster).writer(decoded.schema, decoded.message)
-    framed = frames.with_header_frame(raw, record.headers, frames.header_name(part == "key"))
-    start = registry_of(cluster).decoder.writer(framed)[1] - (len(framed) - len(raw))
-    try:
+    with suppress(ValueError, RecursionError):  # the encoder reports invalid JSON
         if msgspec.json.format(text.encode(), indent=-1) == msgspec.json.format(decoded.json, indent=-1):
             return raw
-        edited, unedited = (writer.codec.encode_json(decode_exactly(data)) for data in (text, decoded.json))
-    except (ValueError, RecursionError) as error:
-        raise BadRequest(f"The {part} does not match its schema: {error}") from None
-    if decoded.schema.type != "JSON" and sorted(unedited) != sorted(raw[start:]):  # maps have no fixed order
+    found = _schema(decoded.schema.id, f"{record.topic}-{part}")
+    if found["subject"] is None:
+        raise BadRequest(
+            f"The {part}'s schema is not a version of {record.topic}-{part}. Choose another format."
+        )
+    encode = cluster.schemas.json_encoder(found["subject"], found["version"], message=decoded.message)
+    edited, unedited = (encode(data)[_ID_BYTES:] for data in (text, decoded.json))
+    header = dict(record.headers).get(f"__{part}_schema_id") or b""
+    framed = header + raw
+    start = _GUID_BYTES if framed[0] else _ID_BYTES
+    if decoded.schema.type != "JSON" and sorted(unedited) != sorted(
+        framed[start:]
+    ):  # maps have no fixed order
         raise BadRequest(
             f"The {part} has data that its JSON does not show, such as the branch of a union, so editing it "
             "could change other fields. To send it anyway, choose the format that uses the latest schema."
         )
-    return raw[:start] + edited
+    return (framed[:start] + edited)[len(header) :]
 
 
 def _encoded(cluster: Cluster, topic: str, part: str) -> bytes | None:

@@ -7,8 +7,8 @@ from decimal import Decimal
 
 import pytest
 
-from streamlog.connectors.databases.column_values import may_be_inexact
 from streamlog.errors import ConnectorError
+from streamlog.files.json_numbers import may_be_inexact
 from streamlog.values.numbers import is_exact
 from tests.connectors.databases.helpers import csv_row, dead_letters, export, run, send, send_records
 
