@@ -1,4 +1,4 @@
-"""Count the values that casts and decoding turn into NULL, so that a result can report them.
+"""Count the values that casts and decoding turn into NULL or change, so that a result can report them.
 
 Code that converts values calls `report_nulls`. The statement or persistent query that is running in the
 current thread collects the reports with `collecting`.
@@ -19,6 +19,10 @@ from streamlog.sql.provenance import tracing
 from streamlog.sql.typedefs import SqlValue
 
 VALUE_CHARS_MAX: Final = 60
+CHANGED: Final = "changed in "
+"""The prefix of a conversion that rounded or truncated values instead of turning them into NULL."""
+MISREAD: Final = "may be matched wrongly in "
+"""The prefix for keys that are not compared by their values."""
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 
@@ -86,10 +90,17 @@ def combined(earlier: Mapping[str, Problem], later: Mapping[str, Problem]) -> Pr
     return total
 
 
+def makes_nulls(conversion: str) -> bool:
+    """Return whether the values that are counted under a name became NULL."""
+    return not conversion.startswith((CHANGED, MISREAD))
+
+
 def null_warnings(problems: Mapping[str, Problem], prefix: str = "") -> list[ResultWarning]:
     """Return a warning for each conversion."""
     return [
-        problem.warning(f"{prefix}{plural(problem.count, 'value')} became NULL in {conversion}")
+        problem.warning(
+            f"{prefix}{plural(problem.count, 'value')} {'became NULL in ' * makes_nulls(conversion)}{conversion}"
+        )
         for conversion, problem in problems.items()
     ]
 

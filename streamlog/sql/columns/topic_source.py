@@ -34,6 +34,7 @@ from streamlog.record import TopicPartition
 from streamlog.sql import provenance
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.formats import typed_json
+from streamlog.sql.formats.column_decoders import Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
 from streamlog.sql.formats.record_batches import (
@@ -43,7 +44,8 @@ from streamlog.sql.formats.record_batches import (
     with_origins,
 )
 from streamlog.sql.formats.sample_warnings import SampleWarnings
-from streamlog.sql.formats.value_formats import JsonValues, LineValues, Report, ValueDecoder
+from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder
+from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
 from streamlog.sql.typedefs import Block, Column, RowStruct
@@ -218,6 +220,11 @@ class TopicSource:
         return [name for name in self.columns if name not in self._pseudo]
 
     @property
+    def value_columns(self) -> list[str]:
+        """The columns that are fields of the record values."""
+        return list(self._in_values)
+
+    @property
     def key_name(self) -> str:
         """The name of the pseudo-column that holds the record key."""
         return "key" if "key" in self._pseudo else "rowkey"
@@ -235,6 +242,10 @@ class TopicSource:
     def are_fields(self, names: Sequence[str]) -> bool:
         """Return whether all the named columns are fields of the record values."""
         return all(name in self._in_values for name in names)
+
+    def are_in_key(self, names: Sequence[str]) -> bool:
+        """Return whether all the named columns can be read from the record key alone."""
+        return all(self._field(name) == "key" for name in names)
 
     def is_in_values(self, names: Sequence[str]) -> bool:
         """Return whether all the named columns can be read from the record key and value alone."""
@@ -362,11 +373,26 @@ class TopicSource:
     def _rows(self, fields: set[str], read: Read) -> Iterator[Columns]:
         """Read the latest record of each key. That depends on its own timestamp, not on its event time."""
         fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 else set())
+        fields |= {"headers"} if "key" in self._parts_with_schemas else set()
         parts = self._timed_parts(fields, read, keeps_timestamps=True)
-        for part in latest_records(self.name, self.partitions, parts, self._layout.keys):
+        for part in latest_records(self.name, self.partitions, parts, self._identities):
             if self.event_time is not None:
                 part = replace(part, timestamps=self._times(self.event_time, part)[1])
             yield part
+
+    def _identities(self, part: Columns) -> list[bytes | None] | None:
+        """Return bytes that are equal for equal keys, or None if the keys themselves are."""
+        if self._layout.keys is not None:
+            return self._layout.keys.identities(self._self_contained(part).keys or [])
+        return (
+            written_out(self._decode(part, [self.key_name], ignore_losses)[self.key_name])
+            if self.has_registered_keys
+            else None
+        )
+
+    def has_other_spellings(self) -> bool:
+        """Return whether any key differs from the PLAIN form of its value, such as 042 for 42."""
+        return any(self._identities(part) not in (None, part.keys) for part in self._parts({"key"}))
 
     def records(self) -> Iterator[Columns]:
         """Return all raw records, including tombstones."""
@@ -408,9 +434,9 @@ class TopicSource:
         """Return the values of the time column, and each record's event time or None."""
         name = self._time_column(event_time)
         if name in self.columns:
-            given = self._decode(part, [name], _ignore)[name]
+            given = self._decode(part, [name], ignore_losses)[name]
         else:  # The topic had no such field when its columns were inferred.
-            (given,) = JsonValues({name: UNKNOWN}, True, True).read(part, [name], _ignore)
+            (given,) = JsonValues({name: UNKNOWN}, True, True).read(part, [name], ignore_losses)
         times = milliseconds(given, event_time.pattern)
         if self.is_table and None in times:  # A tombstone has no value to read the time from.
             records = zip(times, part.timestamps or (), part.values or (), strict=True)
@@ -438,11 +464,7 @@ class TopicSource:
 
     def _decode(self, part: Columns, names: Sequence[str], report: Report) -> Block:
         layout = self._layout
-        original = part
-        if part.headers and (id_headers := self._id_headers()):
-            from streamlog.schemas.frames import self_contained
-
-            part = self_contained(part, id_headers)
+        original, part = part, self._self_contained(part)
         in_values = [name for name in names if name in self._in_values or name in self._renamed]
         block: Block = {}
         if in_values:
@@ -462,10 +484,18 @@ class TopicSource:
             elif _RECORD_FIELDS[name] == "value":
                 block[name] = layout.values.entire(part.values or [], report)
             elif _RECORD_FIELDS[name] == "key" and self.registered is not None and self.registered.has_keys:
-                block[name] = self.registered.keys(part)
+                block[name] = self.registered.keys(part, resolves=not self._is_stored)
             else:
                 block[name] = metadata_column(original, _RECORD_FIELDS[name])
         return block
+
+    def _self_contained(self, part: Columns) -> Columns:
+        """Return the records with the schema ids of their headers in their keys and values."""
+        if not part.headers or not (id_headers := self._id_headers()):
+            return part
+        from streamlog.schemas.frames import self_contained
+
+        return self_contained(part, id_headers)
 
     def _id_headers(self) -> list[str]:
         """Return the names of the headers that may hold the schema ids of the keys and values."""
@@ -533,7 +563,3 @@ class TopicSource:
             self._report(with_origins(part, batch), what, indexes, given)
 
         return self._decode(part, names, report)
-
-
-def _ignore(what: str, indexes: Sequence[int], given: Column) -> None:
-    """Discard a report of NULLs."""

@@ -8,7 +8,7 @@
     BYTES       base64
 
 The numeric forms of dates and times are those of Kafka Connect and ksqlDB. A value that cannot be converted
-becomes NULL, and `losses` finds those values.
+becomes NULL, and `report_losses` reports those values and the ones that were rounded or truncated.
 """
 
 from __future__ import annotations
@@ -18,17 +18,32 @@ from base64 import b64decode
 from collections.abc import Callable, Sequence
 from datetime import date, timedelta
 from decimal import Decimal
+from itertools import compress
 from struct import calcsize, unpack
 from types import NoneType
 from typing import Any, Final
 
 import msgspec
 
+from streamlog.sql.conversions import CHANGED
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
-from streamlog.sql.functions.types import ANY, DOUBLE, NESTED, TEMPORAL, SqlType, cast, loses_values
+from streamlog.sql.functions.types import (
+    ANY,
+    DOUBLE,
+    NESTED,
+    TEMPORAL,
+    SqlType,
+    cast,
+    changes_values,
+    is_rounded,
+    loses_values,
+)
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.values.numbers import DECODER
 
+Report = Callable[[str, Sequence[int], Column], None]
+"""Takes the name of a conversion, the indexes of the values that it lost or changed, and all its inputs."""
 NUMBERS: Final = {"INTEGER": ">i", "BIGINT": ">q", "DOUBLE": ">d"}
 """The `struct` formats of Kafka's numeric serializers."""
 INVALID: Final = object()
@@ -43,7 +58,7 @@ _DATE_MS_MIN: Final = 86_400_000
 _JSON_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 _type_of: Final[Callable[[object], type]] = type
 _decode: Final = msgspec.json.Decoder().decode
-_decode_exactly: Final = msgspec.json.Decoder(float_hook=Decimal).decode
+_decode_exactly: Final = DECODER.decode
 
 
 def can_be_field(name: str) -> bool:
@@ -214,7 +229,21 @@ def from_number(value: SqlValue, type: SqlType) -> SqlValue:
         return None
 
 
-def losses(given: Column, converted: Column, type: SqlType) -> list[int]:
+def report_losses(name: str, type: SqlType, given: Column, converted: Column, report: Report) -> None:
+    """Report the values of a column that the conversion to its type turned into NULL, rounded or truncated."""
+    if failed := _nulls(given, converted, type):
+        report(f"column {name} {type}", failed, given)
+    if converted is not given and type.contains(*NUMBERS, "DECIMAL", "DATE") and converted != given:
+        is_changed = map(changes_values if type.name in NESTED else is_rounded, given, converted)
+        if changed := list(compress(range(len(given)), is_changed)):
+            report(f"{CHANGED}column {name} {type}", changed, given)
+
+
+def ignore_losses(what: str, indexes: Sequence[int], given: Column) -> None:
+    """Discard a report."""
+
+
+def _nulls(given: Column, converted: Column, type: SqlType) -> list[int]:
     """Return the indexes of the values that a conversion turned into NULL, entirely or in part.
 
     An empty string is a missing value rather than a loss.

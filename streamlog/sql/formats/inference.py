@@ -35,6 +35,7 @@ from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
+    from streamlog.sql.formats.schema_values import SchemaValues
 
 SAMPLE_RECORDS: Final = 1_000
 WHOLE: Final = SqlType("BIGINT", may_have_fractions=True)
@@ -125,13 +126,14 @@ class Inference:
         line_format = log_lines.format_of(list(map(line_of, self._lines))) if is_stored else None
         return ValueDecoder() if line_format is None else LineValues(line_format)
 
-    def of_schema(self, values: ValueDecoder) -> ValueDecoder:
+    def of_schema(self, values: SchemaValues) -> ValueDecoder:
         """Adapt the decoder of a registered schema to a stored query, which keeps the columns that it had."""
         remembered = self._remembered if isinstance(self._remembered, dict) else {}
         exact = {name: replace(type, may_have_fractions=False) for name, type in remembered.items()}
         values.columns = {
             name: type for name, type in values.columns.items() if self._is_visible(name)
         } | exact
+        values.fixed = frozenset(exact)
         return values
 
     def _is_visible(self, name: str) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import repeat
 from typing import TYPE_CHECKING
 
@@ -10,24 +10,24 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.latest import LatestRecords
 from streamlog.columns import Columns
-from streamlog.sql.formats.column_decoders import losses, plain, strings
-from streamlog.sql.formats.value_formats import Report, column_name
+from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import Column
 
 if TYPE_CHECKING:
-    from streamlog.sql.persistent.catalogue.keys import KeyLayout
     from streamlog.streams.steps.processor import Batch
 
 
 def latest_records(
-    topic: str, partitions: int, parts: Iterable[Columns], layout: KeyLayout | None
+    topic: str,
+    partitions: int,
+    parts: Iterable[Columns],
+    identify: Callable[[Columns], Sequence[bytes | None] | None],
 ) -> Iterator[Columns]:
     """Yield the latest record for each key, omitting deleted keys. See `LatestRecords`."""
     latest = LatestRecords(partitions)
     for part in parts:
-        identities = None if layout is None else layout.identities(part.keys or [])
-        latest.add(part, part.values or (), part.headers or repeat(None), identities=identities)
+        latest.add(part, part.values or (), part.headers or repeat(None), identities=identify(part))
     for partition, entries in latest.by_partition():
         rows = [entry for entry in entries if entry[3] is not None]
         if rows:
@@ -70,6 +70,5 @@ def header_column(part: Columns, column: str, name: str | None, type: SqlType, r
         return [[{"KEY": key, "VALUE": value} for key, value in headers] for headers in every]
     given = [dict(headers).get(name) for headers in every]
     decoded = plain(given, type)
-    if failed := losses(given, decoded, type):
-        report(column_name(column, type), failed, given)
+    report_losses(column, type, given, decoded, report)
     return decoded

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -11,6 +12,7 @@ from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.formats.schema_values import SchemaValues, columns_of, decoded_or_text
 from streamlog.sql.typedefs import SqlValue
+from streamlog.values.shapes import TypeShape
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -50,6 +52,12 @@ class SchemaSample:
             return None
         return SchemaValues(self._registry, self._topic, columns_of(schema.shape), schema)
 
-    def keys(self, part: Columns) -> list[SqlValue]:
-        """Decode the keys of a batch."""
-        return decoded_or_text(self._registry, part.keys or (), part.headers, is_key=True)
+    def keys(self, part: Columns, resolves: bool) -> list[SqlValue]:
+        """Decode the keys of a batch. If `resolves` is true, records get the fields of the latest version."""
+        shape = self._key_shape if resolves else None
+        return decoded_or_text(self._registry, part.keys or (), part.headers, is_key=True, shape=shape)
+
+    @cached_property
+    def _key_shape(self) -> TypeShape | None:
+        schema = TopicSchema(self._registry, self._topic, is_key=True)
+        return schema.shape if schema.type == "AVRO" else None

@@ -14,15 +14,17 @@ from uuid import UUID
 
 from msgspec.structs import replace
 
+from streamlog.errors import SerializationError
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group
 from streamlog.schemas.registry import Registry
 from streamlog.schemas.tables import TopicSchema, named
-from streamlog.sql.formats.column_decoders import conformed, from_json, json_value, strings
-from streamlog.sql.formats.value_formats import Report, ValueDecoder
+from streamlog.sql.conversions import CHANGED
+from streamlog.sql.formats.column_decoders import Report, conformed, from_json, json_value, strings
+from streamlog.sql.formats.value_formats import ValueDecoder
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.timestamps import EPOCH
-from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
+from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType, loses_values
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import shapes, times
 from streamlog.values.shapes import Field, TypeShape
@@ -38,6 +40,7 @@ _TYPES: Final = {
     "decimal": "DECIMAL", "record": "STRUCT",
 }  # fmt: skip
 _KINDS: Final = {name: kind for kind, name in _TYPES.items()}
+_TIMES: Final = ("date", "time", "timestamp", "local")
 _SAME_TYPE: Final = {"uuid": "string", "local": "timestamp"}
 
 
@@ -77,20 +80,49 @@ def sql_value(value: SqlValue) -> SqlValue:
 
 
 def decoded_or_text(
-    registry: Registry, column: Sequence[bytes | None], headers: Sequence[Headers] | None, is_key: bool
+    registry: Registry,
+    column: Sequence[bytes | None],
+    headers: Sequence[Headers] | None,
+    is_key: bool,
+    shape: TypeShape | None = None,
 ) -> list[SqlValue]:
-    """Decode entire keys or values. Those that are not registered data become strings."""
+    """Decode entire keys or values. Those that are not registered data become strings.
+
+    Values of other versions are converted to `shape`, if it is given.
+    """
     found = strings(column)
-    for _, rows, values in registry.decoder.column(column, headers, is_key=is_key, is_typed=True).groups:
+    for writer, rows, values in registry.decoder.column(column, headers, is_key=is_key, is_typed=True).groups:
+        if shape is not None and shapes.may_be_versions(writer.codec.shape, shape):
+            values = _as_version(values, writer.codec.shape, shape)
         for row, value in zip(rows, values, strict=True):
             found[row] = sql_value(value)
     return found
+
+
+def _as_version(values: list[Any], source: TypeShape, target: TypeShape) -> list[Any]:
+    convert = shapes.conversion(source, target)
+    return values if convert is None else [None if value is None else convert(value) for value in values]
+
+
+def without_raw_times(value: SqlValue, shape: TypeShape) -> SqlValue:
+    """Replace the times that are outside Python's range, and so remained integers, with NULL."""
+    if isinstance(value, list):
+        return [without_raw_times(element, shape.element or shapes.ANY) for element in value]
+    if isinstance(value, dict):
+        fields = {field.name: field.shape for field in shape.fields}
+        return {
+            name: without_raw_times(part, shape.element or fields.get(name, shapes.ANY))
+            for name, part in value.items()
+        }
+    return None if type(value) is int and shape.kind in _TIMES else value
 
 
 class SchemaValues(ValueDecoder):
     """A decoder for registered data."""
 
     has_schemas = True
+    fixed: frozenset[str] = frozenset()
+    """The columns whose types a stored query took from an earlier version of the schema."""
 
     def __init__(
         self,
@@ -99,10 +131,12 @@ class SchemaValues(ValueDecoder):
         columns: dict[str, SqlType],
         schema: TopicSchema | None = None,
         is_wrapped: bool = True,
+        is_key: bool = False,
     ) -> None:
         """Create a decoder. Unless `is_wrapped` is true, the only column is the entire value."""
         super().__init__(columns)
         self.registry, self._topic, self._schema, self._is_wrapped = registry, topic, schema, is_wrapped
+        self._is_key = is_key
         self._wanted: dict[str, Field | None] = {}
 
     def fields(self, name: str) -> set[str]:
@@ -111,8 +145,7 @@ class SchemaValues(ValueDecoder):
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         values = part.values or []
         groups, failures = self.registry.decoder.column(values, part.headers, is_typed=True)
-        if groups and self._schema is None:
-            self._schema = TopicSchema(self.registry, self._topic, groups)
+        self.note(groups)
         if len(groups) == 1 and len(groups[0].rows) == len(values):
             return [self._column(name, groups[0], values, report) for name in names]
         objects = self._objects(values, groups, failures, report)
@@ -125,7 +158,7 @@ class SchemaValues(ValueDecoder):
                 parts.append(
                     (
                         list(objects),
-                        self._converted(name, given, from_json, _at(list(objects), values, report)),
+                        self._converted(name, given, from_json, at_rows(list(objects), values, report)),
                     )
                 )
             for rows, some in parts:
@@ -133,6 +166,11 @@ class SchemaValues(ValueDecoder):
                     column[row] = value
             columns.append(column)
         return columns
+
+    def note(self, groups: list[Group]) -> None:
+        """Look up the topic's schema when the first registered data has been decoded."""
+        if groups and self._schema is None:
+            self._schema = TopicSchema(self.registry, self._topic, groups, self._is_key)
 
     def _objects(
         self, values: Sequence[bytes | None], groups: list[Group], failures: dict[int, str], report: Report
@@ -159,12 +197,36 @@ class SchemaValues(ValueDecoder):
 
     def _column(self, name: str, group: Group, stored: Sequence[bytes | None], report: Report) -> Column:
         """Return one column of the values that one schema has written."""
-        written, values, type = group.writer.codec.shape, group.values, self.columns[name]
-        if not self._is_wrapped or (written.kind != "record" and len(self.columns) == 1):
-            column, shape, source = values, written, written
-        elif written.kind != "record":
+        written, type = group.writer.codec.shape, self.columns[name]
+        is_whole = not self._is_wrapped or (written.kind != "record" and len(self.columns) == 1)
+        if not is_whole and written.kind != "record":
             report("the value (its schema has no fields)", group.rows, stored)
-            return [None] * len(values)
+            return [None] * len(group.rows)
+        report = at_rows(group.rows, stored, report)
+        column, source = self.resolved(name, group, is_whole, report)
+        is_json = group.writer.schema.type == "JSON"
+        is_exact = not is_json and type_of_shape(source) == type
+        if type.name == ANY or (is_exact and not source.contains("ulong")):
+            return column
+
+        def refuse(what: str, indexes: Sequence[int], given: Column) -> None:
+            if what.startswith(CHANGED) and name in self.fixed:
+                raise SerializationError(
+                    f"the column {name} was {type} when the query was created, and cannot hold "
+                    f"{given[indexes[0]]!r:.80}; DROP the query and create it again to widen its result"
+                )
+            report(what, indexes, given)
+
+        return self._converted(name, column, from_json if is_json else conformed, refuse)
+
+    def resolved(self, name: str, group: Group, is_whole: bool, report: Report) -> tuple[Column, TypeShape]:
+        """Return the values for a column as its newest version reads them, and the shape that they were written in."""
+        codec, values, type = group.writer.codec, group.values, self.columns[name]
+        source = shape = written = codec.shape
+        if is_whole:
+            if self._schema is not None and type.contains("STRUCT") and type_of_shape(source) != type:
+                shape = shapes.widened(self._schema.shape, source, keeps_names=True)
+            column = values if shape is source else _as_version(values, source, shape)
         else:
             if name not in self._wanted:
                 self._wanted[name] = None if self._schema is None else self._schema.field(name)
@@ -172,28 +234,30 @@ class SchemaValues(ValueDecoder):
             if wanted is None or (written.counterpart(wanted) is None and wanted.number is None):
                 wanted = named(written, name) or wanted
             if wanted is None:
-                return [None] * len(values)
+                return [None] * len(values), shapes.ANY
             source = (written.counterpart(wanted) or wanted).shape
             if type_of_shape(source) == type:  # a declared column keeps its type when the subject changes
                 wanted = replace(wanted, shape=source)
             rows = [{} if value is None else value for value in values] if None in values else values
             column, shape = shapes.field_column(written, wanted, rows), wanted.shape
         is_json = group.writer.schema.type == "JSON"
+        if not is_json and shape.contains(*_TIMES) and (codec.has_read_raw_values or shape != source):
+            given, column = column, [without_raw_times(value, shape) for value in column]
+            if failed := [
+                row for row, pair in enumerate(zip(given, column, strict=True)) if loses_values(*pair)
+            ]:
+                report(f"column {name} {type}", failed, given)
         if source.kind == shape.kind == "timestamp" and not is_json:
             column = [None if value is None else EPOCH + (value - times.EPOCH) for value in column]
         elif any(candidate.contains("timestamp", "uuid", "any") for candidate in (source, shape)):
             column = list(map(sql_value, column))
-        is_exact = not is_json and type_of_shape(source) == type
-        if type.name == ANY or (is_exact and not source.contains("ulong")):
-            return column
-        convert = from_json if is_json else conformed
-        return self._converted(name, column, convert, _at(group.rows, stored, report))
+        return column, source
 
     def entire(self, values: list[bytes | None], report: Report) -> Column:
         return decoded_or_text(self.registry, values, None, is_key=False)
 
 
-def _at(rows: Sequence[int], stored: Sequence[Any], report: Report) -> Report:
+def at_rows(rows: Sequence[int], stored: Sequence[Any], report: Report) -> Report:
     """Adapt `report` to a conversion of only some rows."""
 
     def report_rows(what: str, indexes: Sequence[int], given: Sequence[Any]) -> None:

@@ -53,7 +53,7 @@ def typed_columns(
 
 
 def _decimals(strings: list[Any], type: SqlType) -> list[Decimal | None] | None:
-    """Round numbers to the scale of a DECIMAL type. Return None if any is too large for it."""
+    """Pad numbers to the scale of a DECIMAL type. Return None if it cannot hold one exactly."""
     if type.precision is None or type.scale is None:
         return None
     exact = list(map(Decimal, filter(None, strings)))
@@ -61,7 +61,7 @@ def _decimals(strings: list[Any], type: SqlType) -> list[Decimal | None] | None:
         rounded = list(map(EXACT.quantize, exact, repeat(Decimal((0, (1,), -type.scale)))))
     except ArithmeticError:
         return None
-    if (
+    if rounded != exact or (
         max(map(Decimal.adjusted, filter(None, rounded)), default=-type.scale - 1)
         >= type.precision - type.scale
     ):

@@ -16,13 +16,14 @@ from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.sql.formats import log_lines
 from streamlog.sql.formats.column_decoders import (
     INVALID,
+    Report,
     can_be_field,
     from_cells,
     from_json,
     json_value,
     json_values,
-    losses,
     plain,
+    report_losses,
     strings,
 )
 from streamlog.sql.formats.typed_json import typed_columns
@@ -36,8 +37,6 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
 
-Report = Callable[[str, Sequence[int], Column], None]
-"""Takes the name of a conversion, the indexes of the values that it turned into NULL, and all its inputs."""
 _COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
 """ANSI color escape sequences."""
 _AMBIGUOUS_DATE: Final = (
@@ -48,16 +47,13 @@ _json_fields = getattr(speedups, "json_fields", None)
 _decode: Final = msgspec.json.Decoder().decode
 
 
-def column_name(name: str, type: SqlType) -> str:
-    """Describe a column in a report of NULLs."""
-    return f"column {name} {type}"
-
-
 class ValueDecoder:
     """A decoder for record values. This base class reads them as strings and defines no columns."""
 
     has_schemas = False
     """Whether the values have registered schemas, whose ids may be in the headers."""
+    is_result = False
+    """Whether a query wrote the values. Its quotients can have more digits than their type."""
 
     def __init__(self, columns: dict[str, SqlType] | None = None) -> None:
         self.columns = {} if columns is None else columns
@@ -83,8 +79,8 @@ class ValueDecoder:
     ) -> Column:
         type = self.columns[name]
         converted = convert(given, type)
-        if failed := losses(given, converted, type):
-            report(column_name(name, type), failed, given)
+        if not (self.is_result and type.name == "DECIMAL" and None not in converted):
+            report_losses(name, type, given, converted, report)
         return converted
 
 

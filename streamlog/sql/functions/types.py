@@ -11,10 +11,11 @@ are in milliseconds.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, reduce
+from itertools import starmap
 from typing import Any, Final
 
 import msgspec
@@ -24,7 +25,7 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, to_timestamp
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.numbers import EXACT, PRECISION_MAX
+from streamlog.values.numbers import EXACT, PRECISION_MAX, is_altered
 from streamlog.values.times import in_utc, time_of
 
 ANY: Final = "ANY"
@@ -293,16 +294,34 @@ def cast(value: SqlValue, to: SqlType) -> SqlValue:
 
 def loses_values(given: SqlValue, converted: SqlValue) -> bool:
     """Return whether a cast turned a value, or any of its elements or fields, into NULL."""
-    if converted is None:
-        return given is not None
+    return any(new is None and old is not None for old, new in _parts(given, converted))
+
+
+def changes_values(given: SqlValue, converted: SqlValue) -> bool:
+    """Return whether a cast rounded or truncated a value, or any of its elements or fields."""
+    return any(starmap(is_rounded, _parts(given, converted)))
+
+
+def is_rounded(old: SqlValue, new: SqlValue) -> bool:
+    """Return whether a cast rounded or truncated a scalar. An integer always fits a DOUBLE."""
+    if type(old) is str and type(new) in (int, Decimal):
+        return bool(Decimal(old.strip()) != new)
+    if type(old) is datetime and type(new) is date:
+        return old.time() != time()
+    return not (type(old) is int and type(new) is float) and is_altered(old, new)
+
+
+def _parts(given: SqlValue, converted: SqlValue) -> Iterator[tuple[SqlValue, SqlValue]]:
+    """Yield each scalar within the result of a cast, after the value that it came from."""
     if isinstance(given, list) and isinstance(converted, list):
-        return any(map(loses_values, given, converted))
-    if isinstance(given, dict) and isinstance(converted, dict):
+        for old, new in zip(given, converted, strict=False):
+            yield from _parts(old, new)
+    elif isinstance(given, dict) and isinstance(converted, dict):
         by_name = {str(name).upper(): item for name, item in given.items()}
-        return any(
-            loses_values(given.get(name, by_name.get(name.upper())), item) for name, item in converted.items()
-        )
-    return False
+        for name, new in converted.items():
+            yield from _parts(given.get(name, by_name.get(str(name).upper())), new)
+    else:
+        yield given, converted
 
 
 def _to_integer(value: SqlValue, to: SqlType) -> int | None:

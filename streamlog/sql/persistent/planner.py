@@ -22,7 +22,7 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
-from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, side_of
+from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, side_of, with_key_checks
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -140,11 +140,16 @@ class Planner:
         ignores_order = before is not None and before.semantics == FIRST_SEMANTICS and text == before.query
         is_nested = is_nested or (bool(query.order_by) and not ignores_order)
         sides: list[QuerySource] = []
-        by_name: dict[str, QuerySource] = {}
+        names: list[str] = []
         for node in nodes:
-            if not is_nested or node.name.upper() not in by_name:
+            if not is_nested or node.name.upper() not in map(str.upper, names):
                 sides.append(self._side(text, node, query, before))
-                by_name.setdefault(node.name.upper(), replace(sides[-1], name=node.name))
+                names.append(node.name)
+        sides = with_key_checks(sides, query, is_nested, None if before is None else before.respelled)
+        by_name = {
+            name.upper(): replace(side, name=name)
+            for name, side in reversed([*zip(names, sides, strict=True)])
+        }
         sources = [side.source for side in sides]
         for source in sources if before is None else ():
             find_fractions(source, query)
@@ -168,6 +173,7 @@ class Planner:
                 raise
             persistent = plan()
         persistent.semantics = SEMANTICS if before is None else before.semantics
+        persistent.respelled = sorted({side.source.name for side in sides if side.respells_keys})
         persistent.found = {
             side.source.name: as_text(found) for side in sides if (found := side.source.found)
         }

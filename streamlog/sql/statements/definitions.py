@@ -106,12 +106,19 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
     query_text = expanded(made.text, persistent.expansions)
     entry = CatalogueEntry(
-        written, query_text, values, persistent.found, name=name, semantics=persistent.semantics
+        written,
+        query_text,
+        values,
+        persistent.found,
+        name=name,
+        semantics=persistent.semantics,
+        respelled=persistent.respelled,
     )
     context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
-    register_schemas(context.cluster, text, made, known)
+    copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
+    register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     if before is not None:
         context.pause(before)

@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Any
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
+from streamlog.sql.conversions import CHANGED, report_nulls
 from streamlog.sql.formats.column_decoders import from_number
 from streamlog.sql.functions.timestamps import to_ms
-from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, loses_values
+from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
@@ -65,6 +66,8 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
                 raise error_at(
                     text, value.at, value.width, f"{name} is {type}, and this value cannot be cast to it"
                 )
+            if name != "rowtime" and changes_values(found, values[name]):
+                report_nulls(f"{CHANGED}column {name} {type} of {target.topic}", 1, found)
         (key,) = target.keys.write([[values.get(name)] for name in keys]) if keys else [None]
         if key is None and target.kind == "TABLE":
             raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")
@@ -123,6 +126,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         into=target.name,
         name=name,
         semantics=persistent.semantics,
+        respelled=persistent.respelled,
     )
     context.set_policy(text, made, entry, policy)
     context.catalogue.put(name, entry)

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.errors import IncompatibleSchemaError
+from streamlog.errors import IncompatibleSchemaError, SerializationError
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at, words_of
@@ -124,11 +124,18 @@ def _with_room(type: SqlType) -> SqlType:
     )
 
 
-def register_schemas(cluster: Cluster, text: str, node: syntax.Node, known: Declaration) -> None:
-    """Register the schemas that a query will write with. Raise SqlError if a subject rejects one."""
+def register_schemas(
+    cluster: Cluster, text: str, node: syntax.Node, known: Declaration, copies: bool
+) -> None:
+    """Register the schemas that a query will write with. Raise SqlError if a subject rejects one.
+
+    `copies` is true if the query copies its values unchanged.
+    """
     target = known.bound(cluster)
     try:
         for rows in filter(None, (target.keys.registered, target.registered_values())):
             rows.prepare()
-    except IncompatibleSchemaError as error:
+            if rows.problem and (rows is target.keys.registered or not copies):
+                raise SerializationError(rows.problem)
+    except (IncompatibleSchemaError, SerializationError) as error:
         raise error_at(text, node.at, node.width, str(error)) from error

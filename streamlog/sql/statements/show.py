@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
+from streamlog.sql.conversions import makes_nulls
 from streamlog.sql.execution import warn
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
@@ -88,7 +89,7 @@ def _query_details(context: Context, entry: CatalogueEntry) -> tuple[Any, ...]:
         [member.client_id for member in group.runners()],
         group.lag(),
         sum(problem.count for problem in status.skipped.values()),
-        sum(problem.count for problem in status.nulls.values()),
+        sum(problem.count for name, problem in status.nulls.items() if makes_nulls(name)),
         dead_letters_of(entry),
         status.error,
     )

@@ -74,6 +74,8 @@ class Declaration(msgspec.Struct, frozen=True):
     """Whether GROUP BY ignores a row that has NULL in any of several grouping columns."""
     retention_ms: int | None = None
     cleanup_policy: str | None = None
+    is_result: bool = False
+    """Whether a query fills it."""
     cluster: Any = None
     """The cluster whose registry the formats use; see `bound`."""
 
@@ -84,7 +86,8 @@ class Declaration(msgspec.Struct, frozen=True):
             from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
             is_wrapped = len(keys.columns) > 1 or keys.format == "PROTOBUF"
-            rows = SchemaRows(cluster, f"{self.topic}-key", keys.format, dict(keys.columns), is_wrapped)
+            rows = SchemaRows(cluster, self.topic, keys.format, dict(keys.columns), is_wrapped, is_key=True)
+            rows.is_primary_key = self.kind == "TABLE"
             keys = msgspec.structs.replace(keys, registered=rows)
         elif self.value_format not in SCHEMA_TYPES:
             return self
@@ -97,7 +100,7 @@ class Declaration(msgspec.Struct, frozen=True):
         from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
         columns = {name: self.types[name] for name in self.value_names}
-        return SchemaRows(self.cluster, f"{self.topic}-value", self.value_format, columns, self.is_wrapped)
+        return SchemaRows(self.cluster, self.topic, self.value_format, columns, self.is_wrapped)
 
     @property
     def types(self) -> dict[str, SqlType]:
@@ -136,6 +139,7 @@ class Declaration(msgspec.Struct, frozen=True):
             from streamlog.sql.formats.schema_values import SchemaValues
 
             values = SchemaValues(self.cluster.schemas, self.topic, self.columns, is_wrapped=self.is_wrapped)
+        values.is_result = self.is_result
         windows = (
             [] if self.keys.window_ms is None else [name for name in WINDOW_COLUMNS if name not in self.order]
         )

@@ -63,6 +63,8 @@ class CatalogueEntry(msgspec.Struct):
     """The topic for the records that the query skips."""
     type: str | None = None
     """The definition of a type alias from CREATE TYPE."""
+    respelled: list[str] = []
+    """The source topics whose keys the query rewrites, because some had other spellings when it was created."""
 
     @property
     def declared(self) -> Declaration:
@@ -72,7 +74,7 @@ class CatalogueEntry(msgspec.Struct):
             SqlError: The statement is invalid.
         """
         assert self.create is not None
-        found = declared_in(self.create, self.semantics)
+        found = msgspec.structs.replace(declared_in(self.create, self.semantics), is_result=bool(self.query))
         if (
             self.query and found.kind == "TABLE" and found.keys.format == "KAFKA"
         ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.

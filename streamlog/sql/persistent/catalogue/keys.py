@@ -13,7 +13,9 @@ millisecond, as in /cart@0-2000. Queries compute all their keys in the PLAIN for
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
+from functools import lru_cache
 from math import isfinite
 from struct import pack
 from typing import TYPE_CHECKING, Any, Final
@@ -23,16 +25,17 @@ import msgspec
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.formats.column_decoders import (
     NUMBERS,
+    Report,
     from_cells,
     identifying,
     json_or_string,
     json_values,
-    losses,
     plain,
+    report_losses,
     strings,
     unpacked,
 )
-from streamlog.sql.formats.value_formats import Report, cells_of, column_name, line_of
+from streamlog.sql.formats.value_formats import cells_of, line_of
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import BIGINT, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
@@ -48,7 +51,14 @@ IN_KEYS: Final = (
 """Types whose values can be recovered from the text of a key."""
 NULL_KEY: Final = b"\xff"
 """The record key for NULL in a key of one column. No string or JSON value has these bytes."""
-_ONE_SPELLING: Final = ("STRING", "BYTES", "BOOLEAN", "INTEGER", "BIGINT", "ANY")
+_ONE_SPELLING: Final = ("STRING", "BYTES", "ANY")
+_AS_JSON: Final = {
+    **dict.fromkeys(("INTEGER", "BIGINT"), rb"0|-?[1-9]\d*"),
+    "BOOLEAN": rb"true|false",
+    "STRING": rb'"[^"\\]*"',
+    "DATE": rb'"\d{4}-\d\d-\d\d"',
+}
+"""The usual values of some types, as the PLAIN format writes them."""
 EITHER: Final = "PLAIN OR JSON"
 """The key format under `format='JSON'`, which reads JSON keys too but writes PLAIN ones."""
 
@@ -108,8 +118,9 @@ class KeyLayout(msgspec.Struct, frozen=True):
             ]
         if report is not None:
             for (name, type), before, after in zip(self.columns, given, columns, strict=True):
-                if failed := [index for index in losses(before, after, type) if before[index] != NULL_KEY]:
-                    report(column_name(name, type), failed, before)
+                if NULL_KEY in before:
+                    before = [None if value == NULL_KEY else value for value in before]
+                report_losses(name, type, before, after, report)
         return columns
 
     def _split(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Column]:
@@ -188,10 +199,24 @@ class KeyLayout(msgspec.Struct, frozen=True):
         return KeyLayout(self.columns, window_ms=self.window_ms)
 
     def identities(self, keys: list[bytes | None]) -> list[bytes | None]:
-        """Return bytes that are equal for equal keys, such as 7.5 and 7.50, or objects with other spacing."""
-        if self.needs_conversion or any(type.name not in _ONE_SPELLING for _, type in self.columns):
-            return self.converted(keys, self.as_plain())
-        return keys
+        """Return bytes that are equal for equal keys, such as 042 and 42, or objects with other spacing."""
+        if not self.columns:
+            return keys
+        if not self.needs_conversion:
+            types = tuple(type.name for _, type in self.columns)
+            if len(types) == 1 and types[0] in _ONE_SPELLING:
+                return keys
+            if self.format != "KAFKA" and all(map(_plain_pattern(types).fullmatch, filter(None, keys))):
+                return keys
+        return self.converted(keys, self.as_plain())
+
+
+@lru_cache(256)
+def _plain_pattern(types: tuple[str, ...]) -> re.Pattern[bytes]:
+    """Return a pattern that matches only keys that are already in the PLAIN format, and most of those."""
+    parts = [_AS_JSON.get(name, rb"(?!)") for name in types]
+    several = rb"\[%b\]" % b",".join(rb"(?:%b|null)" % part for part in parts)
+    return re.compile(rb"(?:%b)(?:@[-\d]+)?" % (several if len(parts) > 1 else parts[0].replace(b'"', b"")))
 
 
 def is_null(key: bytes) -> bool:

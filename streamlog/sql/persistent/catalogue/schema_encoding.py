@@ -1,23 +1,41 @@
 """Write rows in the formats AVRO, PROTOBUF and JSON_SR, and read keys in them.
 
 Rows are written with the subject's latest schema if it has their columns and types, so that INSERT matches what
-other producers write. Otherwise a schema of the columns is registered. A key of one column is written without a
-record around it, except in Protobuf, as in ksqlDB.
+other producers write. In Protobuf, they are the message that the topic already has. Otherwise a schema of the
+columns is registered. A key of one column is written without a record around it, except in Protobuf, as in ksqlDB.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime, timezone
+from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from streamlog.errors import SerializationError
-from streamlog.schemas.decoding import Writer
+from streamlog.record import TopicPartition
+from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
 from streamlog.schemas.registry import prefix_of, registry_of
 from streamlog.schemas.tables import named
-from streamlog.sql.formats.column_decoders import conformed, json_or_string, losses, strings
-from streamlog.sql.formats.schema_values import shape_of_type, sql_value, type_of_shape
+from streamlog.sql.conversions import MISREAD, makes_nulls, report_nulls
+from streamlog.sql.formats.column_decoders import (
+    Report,
+    conformed,
+    ignore_losses,
+    json_or_string,
+    report_losses,
+    strings,
+)
+from streamlog.sql.formats.inference import SAMPLE_RECORDS
+from streamlog.sql.formats.schema_values import (
+    SchemaValues,
+    at_rows,
+    shape_of_type,
+    sql_value,
+    type_of_shape,
+    without_raw_times,
+)
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
@@ -26,7 +44,6 @@ from streamlog.values.shapes import Field, Misfit, TypeShape
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.sql.formats.value_formats import Report
 
 
 def shape_of_columns(columns: Mapping[str, SqlType], is_wrapped: bool) -> TypeShape:
@@ -38,11 +55,23 @@ def shape_of_columns(columns: Mapping[str, SqlType], is_wrapped: bool) -> TypeSh
 class SchemaRows:
     """The keys or values of one topic."""
 
+    is_primary_key = False
+    """Whether these are the keys of a table."""
+
     def __init__(
-        self, cluster: Cluster, subject: str, format: str, columns: Mapping[str, SqlType], is_wrapped: bool
+        self,
+        cluster: Cluster,
+        topic: str,
+        format: str,
+        columns: Mapping[str, SqlType],
+        is_wrapped: bool,
+        is_key: bool = False,
     ) -> None:
-        self._registry, self._subject, self._type = registry_of(cluster), subject, SCHEMA_TYPES[format]
+        self._cluster, self._topic, self._is_key = cluster, topic, is_key
+        self._subject = f"{topic}-{'key' if is_key else 'value'}"
+        self._registry, self._type = registry_of(cluster), SCHEMA_TYPES[format]
         self._columns, self._is_wrapped = columns, is_wrapped
+        self._decoder = SchemaValues(self._registry, topic, dict(columns), is_key=is_key)
         self._encode: Callable[[Sequence[Any]], bytes] | None = None
 
     def _fits(self, shape: TypeShape) -> bool:
@@ -58,20 +87,65 @@ class SchemaRows:
             for shape, type in zip(shapes, self._columns.values(), strict=True)
         )
 
+    @cached_property
     def _writer(self) -> Writer:
         registry, previous = self._registry, None
         latest = registry.latest(self._subject)
         if latest is not None and latest.type == self._type:
-            writer = registry.writer(latest)
-            if self._fits(previous := writer.codec.shape):
-                return writer
+            parsed: Any = registry.decoder.parsed(latest)
+            messages = [name for name in self._messages() if parsed.indexes_of(name)]
+            writers = [registry.writer(latest, name) for name in messages] or [registry.writer(latest)]
+            fitting = [writer for writer in writers if self._fits(writer.codec.shape)]
+            if len(fitting) > 1:
+                raise SerializationError(
+                    f"{self._topic} has the messages {', '.join(messages)}, and the columns fit several of them; "
+                    "write to another topic, or use a producer"
+                )
+            if fitting:
+                return fitting[0]
+            previous = writers[0].codec.shape
         text = schema_of(self._type, shape_of_columns(self._columns, self._is_wrapped), previous)
         return registry.writer(registry.register(self._subject, text, self._type))
+
+    def _messages(self) -> list[str]:
+        """Return the names of the Protobuf messages among the first records of the topic."""
+        if self._type != "PROTOBUF" or self._topic not in self._cluster.topics:
+            return []
+        groups, seen = list[Any](), 0
+        with self._cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
+            partitions = [
+                TopicPartition(self._topic, number) for number in range(len(self._cluster.topic(self._topic)))
+            ]
+            consumer.assign(partitions)
+            consumer.seek_to_beginning(partitions)
+            while not consumer.at_end and seen < SAMPLE_RECORDS:
+                for part in consumer.poll_columns(max_records=SAMPLE_RECORDS):
+                    column, seen = part.keys if self._is_key else part.values, seen + len(part)
+                    groups += self._registry.decoder.writers(column or (), part.headers, self._is_key)
+        return sorted({group.writer.codec.descriptor.full_name for group in groups if group.writer.indexes})
+
+    @property
+    def problem(self) -> str | None:
+        """The reason why rows cannot be encoded with the subject's schema, if there is one."""
+        if not self._writer.codec.has_ambiguous_unions or not any(
+            type.contains("STRUCT", "ANY") for type in self._columns.values()
+        ):
+            return None
+        return (
+            f"the schema of {self._subject} has a union of records that SQL cannot tell apart; copy the "
+            "records unchanged, or write to a topic with another schema"
+        )
+
+    @cached_property
+    def prefix_of_copies(self) -> bytes | None:
+        """The first bytes of the records that have this schema, or None if they have more than the columns."""
+        fields = self._writer.codec.shape.fields
+        return prefix_of(self._writer) if not self._is_wrapped or len(fields) == len(self._columns) else None
 
     def prepare(self) -> Callable[[Sequence[SqlValue]], bytes]:
         """Register the schema if necessary, and return the function that encodes one row."""
         if self._encode is None:
-            writer = self._writer()
+            writer = self._writer
             prefix, encode, shape = prefix_of(writer), writer.codec.encode, writer.codec.shape
             fields = [field for name in self._columns if (field := named(shape, name)) is not None]
             names, required = (
@@ -98,6 +172,8 @@ class SchemaRows:
     def write(self, given: Sequence[Column], count: int) -> list[bytes | None]:
         """Encode the columns of `count` rows. A single unwrapped NULL becomes a null key or value."""
         encode = self.prepare()
+        if count and self.problem:
+            raise SerializationError(self.problem)
         columns = [
             self._typed(name, type, column)
             for (name, type), column in zip(self._columns.items(), given, strict=True)
@@ -116,8 +192,15 @@ class SchemaRows:
                 int(value) if isinstance(value, float) and value.is_integer() else value for value in column
             ]
         converted = conformed(column, type)
-        for index in losses(column, converted, type):
-            raise SerializationError(f"column {name} is {type}, and cannot hold {column[index]!r:.80}")
+
+        def report(what: str, indexes: Sequence[int], given: Column) -> None:
+            if makes_nulls(what):
+                raise SerializationError(
+                    f"column {name} is {type}, and cannot hold {given[indexes[0]]!r:.80}"
+                )
+            report_nulls(f"{what} of {self._topic}", len(indexes), given[indexes[0]])
+
+        report_losses(name, type, column, converted, report)
         return (
             list(map(_with_zone, converted))
             if self._type == "JSON" and type.contains("TIMESTAMP")
@@ -127,29 +210,69 @@ class SchemaRows:
     def read(self, keys: Sequence[bytes | None], report: Report | None) -> Sequence[Column]:
         """Decode keys into columns. A single column may also have been written without the registry."""
         names = list(self._columns)
-        is_string = self._columns[names[0]].name == "STRING"
+        first = self._columns[names[0]]
         groups, _ = self._registry.decoder.column(keys, is_key=True, is_typed=True)
-        decoded = {
-            row: sql_value(value)
-            for _, rows, values in groups
-            for row, value in zip(rows, values, strict=True)
-        }
-        failed = []
+        self._decoder.note(groups)
+        columns: list[list[SqlValue]] = [[None] * len(keys) for _ in names]
+        for group in groups:
+            for column, values in zip(
+                columns,
+                self._resolved(group, at_rows(group.rows, keys, report or ignore_losses)),
+                strict=True,
+            ):
+                for row, value in zip(group.rows, values, strict=True):
+                    column[row] = value
+        failed, decoded = [], {row for group in groups for row in group.rows}
         for row, key in enumerate(keys):
             if key is None or row in decoded:
                 continue
             if len(names) > 1 or key[:1] < b"\2":
                 failed.append(row)
-            else:
-                decoded[row] = strings([key])[0] if is_string else json_or_string(key)
+                continue
+            value = (
+                strings([key])[0]
+                if first.name == "STRING"
+                else json_or_string(key, first.contains("DECIMAL"))
+            )
+            columns[0][row] = (
+                _only_field(value, names[0]) if isinstance(value, dict) and not self._is_nested else value
+            )
         if failed and report is not None:
             report("the key (not data of a registered schema)", failed, keys)
-        rows = list(map(decoded.get, range(len(keys))))
-        if len(names) > 1:
-            return [[item(row, name) if isinstance(row, dict) else None for row in rows] for name in names]
-        if self._columns[names[0]].name in ("STRUCT", "MAP", "ANY") and not self._is_wrapped:
-            return [rows]
-        return [[_only_field(row, names[0]) if isinstance(row, dict) else row for row in rows]]
+        return columns
+
+    @property
+    def _is_nested(self) -> bool:
+        """Whether the only column holds an entire record or map."""
+        return not self._is_wrapped and next(iter(self._columns.values())).name in ("STRUCT", "MAP", "ANY")
+
+    def _resolved(self, group: Group, report: Report) -> list[Column]:
+        """Return the columns of the keys that one schema has written, with the rules for values."""
+        shape, names = group.writer.codec.shape, list(self._columns)
+        if len(names) > 1 and shape.kind != "record":
+            return [
+                [item(key, name) if isinstance(key, dict) else None for key in group.values] for name in names
+            ]
+        is_whole = self._is_nested or shape.kind != "record"
+        if not is_whole and len(names) == len(shape.fields) == 1:  # The column may have any name.
+            (field,) = shape.fields
+            return [
+                [key and sql_value(without_raw_times(key[field.name], field.shape)) for key in group.values]
+            ]
+        if self.is_primary_key and not is_whole and len(shape.fields) > len(names):
+            self._check_other_fields(group)
+        return [self._decoder.resolved(name, group, is_whole, report)[0] for name in names]
+
+    def _check_other_fields(self, group: Group) -> None:
+        """Warn about keys that are told apart by a field that the table has no key column for."""
+        declared = set(map(str.upper, self._columns))
+        for field in group.writer.codec.shape.fields:
+            if declared.isdisjoint(map(str.upper, (field.name, *field.aliases))):
+                keys = [key for key in group.values if key and key.get(field.name) != field.default]
+                what = (
+                    f"{MISREAD}the key of {self._topic}, whose field {field.name} is not in the PRIMARY KEY"
+                )
+                report_nulls(what, len(keys), keys[0] if keys else None)
 
 
 def _holds(field: SqlType, column: SqlType) -> bool:

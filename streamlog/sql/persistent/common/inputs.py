@@ -18,6 +18,7 @@ import msgspec
 
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.conversions import MISREAD, report_nulls
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
@@ -69,6 +70,10 @@ class QuerySource(msgspec.Struct):
     event_time: EventTime | None = None
     grace_ms: int | None = None
     """The delay of its declared WATERMARK."""
+    respells_keys: bool = False
+    """Whether the keys are rewritten in the PLAIN format, because the topic has other spellings of them."""
+    checks_keys: bool = False
+    """Whether the keys are compared as bytes, so that another spelling needs a warning."""
 
     @property
     def is_keyed(self) -> bool:
@@ -106,6 +111,40 @@ def side_of(
     )
 
 
+def with_key_checks(
+    sides: Sequence[QuerySource], query: syntax.Query, is_nested: bool, respelled: Sequence[str] | None
+) -> list[QuerySource]:
+    """Decide how a query treats keys that can have several spellings, such as 042 and 42.
+
+    Rewriting keys needs a repartition topic, so a new query does so only if its sources have such keys. If all sources
+    of a join do, they are taken to agree. `respelled` is the decision of a stored query, or None for a new one.
+    """
+    joins = [part.on for part in parts_of(query) if isinstance(part, syntax.Join)]
+    joined = {part.name.upper() for on in joins for part in parts_of(on) if isinstance(part, syntax.Name)}
+
+    def is_compared(side: QuerySource) -> bool:
+        keys = side.keys
+        if not keys.columns or keys.needs_conversion or (side.key is not None and not side.has_plain_key):
+            return False
+        if len(keys.columns) == 1 and keys.columns[0][1].name == "STRING":
+            return False
+        return side.is_table or (
+            side.key is not None and bool(joins) and (is_nested or side.key.upper() in joined)
+        )
+
+    if respelled is None:
+        found = [side for side in sides if is_compared(side) and side.source.has_other_spellings()]
+        respelled = [] if joins and len(found) == len(sides) else [side.source.name for side in found]
+    return [
+        msgspec.structs.replace(
+            side, respells_keys=side.source.name in respelled, checks_keys=side.source.name not in respelled
+        )
+        if is_compared(side)
+        else side
+        for side in sides
+    ]
+
+
 def event_time_of(known: Declaration, query: syntax.Query, semantics: int) -> EventTime | None:
     """Return the column from which a query reads the event time of a source, or None for the timestamp."""
     if known.event_time is not None or known.columns is None:
@@ -129,7 +168,7 @@ class SingleSource:
         self.is_table = side.is_table
         self.partitions = side.source.partitions
         self.topics = [side.source.name]
-        self.in_keys = side.in_keys
+        self.in_keys, self.has_values = side.in_keys, side.has_values
         self.key_columns = side.keys.names if side.keys.window_ms is None else []
 
     def flow(self, app: Streams, names: Sequence[str], keeps: bool) -> RowFlow:
@@ -138,6 +177,11 @@ class SingleSource:
         If `keeps` is true, a table stores the latest row per key so that each change includes the old row.
         """
         return flow_of(app, self._side, {name: name for name in names}, keeps)
+
+    def flow_with_keys_of_tombstones(self, app: Streams, names: Sequence[str]) -> RowFlow:
+        """Return the rows of a stream, in which a record without a value is a row with only its key columns."""
+        side = msgspec.structs.replace(self._side, has_values=False)
+        return flow_of(app, side, {name: name for name in names}, keeps=False)
 
 
 def flow_of(
@@ -171,12 +215,14 @@ def flow_of(
     )
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
     moves = partitions not in (None, source.partitions)
-    converts = _needs_plain_keys(side, is_joined=key is not None)
+    converts = _needs_plain_keys(side, is_joined=key is not None) or (side.respells_keys and keeps)
+    if converts or not keeps:
+        side = msgspec.structs.replace(side, checks_keys=False)
     rewrites_keys = side.is_table and side.key is not None and not side.has_plain_key and not converts
     if rewrites_keys:
         stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
         side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
-    if columns or not side.has_values or side.is_table or converts:
+    if columns or not side.has_values or side.is_table or converts or side.checks_keys:
         read = RowDecoder(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
         stream = batches(stream, read, shape.type, is_by_row=True)
     if side.is_table and not keeps:
@@ -256,9 +302,22 @@ class RowDecoder:
             provenance.BlockOrigin(lambda: self._columns(rows), lambda index: _position(batch, index))
         )
         keys = batch.stored_keys
+        if self._side.checks_keys:
+            self._check_keys(batch, keys)
         if self._needs_key and has_none(keys):
             return [_NO_KEY if key is None else row for key, row in zip(keys, rows, strict=True)]
         return rows
+
+    def _check_keys(self, batch: Batch, keys: list[bytes | None]) -> None:
+        plain_keys = self._side.keys.identities(keys)
+        if plain_keys is not keys and (
+            rows := [row for row, key in enumerate(keys) if key != plain_keys[row]]
+        ):
+            what = (
+                f"{MISREAD}the key of {self._side.source.name}, which this query compares as bytes; if its "
+                "spellings differ, DROP the query and create it again"
+            )
+            report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
 
     def _columns(self, rows: list[Any]) -> Block:
         fields = zip(self._names, self._shape.fields.values(), strict=True)

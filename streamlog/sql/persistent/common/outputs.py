@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from copy import copy
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
@@ -13,6 +13,7 @@ from streamlog.columns import Columns
 from streamlog.record import NO_OFFSET, Record
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
+from streamlog.sql.formats.column_decoders import json_value
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.catalogue.keys import EITHER
@@ -49,6 +50,50 @@ def serialized(
         return found
 
     return StreamExpression(", ".join(written(column, parameters) for column in columns), select)
+
+
+@read_only
+def with_tombstones(batch: Batch) -> list[Any]:
+    """Replace the rows whose records have no value with None."""
+    return [
+        None if data is None else row for row, data in zip(batch.records, _read_values(batch), strict=True)
+    ]
+
+
+def copied(results: StreamExpression, target: Declaration) -> Callable[[Batch], list[Any]]:
+    """Return a step that serializes unchanged rows, keeping the bytes of each record that the target can hold."""
+    registered = target.registered_values()
+
+    @read_only
+    def copy_values(batch: Batch) -> list[Any]:
+        rows, values = batch.records, _read_values(batch)
+        if registered is None:
+            encoded = results.compute(rows)
+            if encoded == values:
+                return encoded
+            return [old if _is_same_json(old, new) else new for old, new in zip(values, encoded, strict=True)]
+        prefix = registered.prefix_of_copies
+        is_kept = [
+            bool(prefix and data and row is not None and data.startswith(prefix))
+            for row, data in zip(rows, values, strict=True)
+        ]
+        others = [row for row, keeps in zip(rows, is_kept, strict=True) if not keeps and row is not None]
+        rest = iter(results.compute(others) if others else ())
+        return [
+            data if keeps else None if row is None else next(rest)
+            for row, data, keeps in zip(rows, values, is_kept, strict=True)
+        ]
+
+    return copy_values
+
+
+def _read_values(batch: Batch) -> list[Any]:
+    return [columns.values and columns.values[index] for columns, index in batch.read_from]
+
+
+def _is_same_json(old: bytes | None, new: bytes | None) -> bool:
+    """Return whether two values differ at most in spacing, order and the spelling of strings and numbers."""
+    return old is not None and new is not None and (old == new or json_value(old) == json_value(new))
 
 
 def encoded_key(

@@ -92,6 +92,7 @@ class NestedQuery:
         self.topics = list(dict.fromkeys(source.name for source in sources))
         self.partitions = max(source.partitions for source in sources)
         self.found: dict[str, str | dict[str, str]] = {}
+        self.respelled: list[str] = []
         builder = FlowBuilder(Streams(cluster, "check"), step, query.grace_ms)
         flow = builder.build(self._relation, self._used)
         self._windowed = builder.windowed

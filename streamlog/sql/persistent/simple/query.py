@@ -24,15 +24,25 @@ from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.parsing.tree_transforms import shape
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
+from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.common.explode import exploded, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.inputs import SingleSource
-from streamlog.sql.persistent.common.outputs import encoded_key, for_type, serialized, write_results
+from streamlog.sql.persistent.common.outputs import (
+    copied,
+    encoded_key,
+    for_type,
+    serialized,
+    with_tombstones,
+    write_results,
+)
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables
+from streamlog.sql.semantics import SECOND_SEMANTICS
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
+from streamlog.streams.steps.processor import batches
 from streamlog.streams.table import Table as StreamsTable
 
 if TYPE_CHECKING:
@@ -111,6 +121,8 @@ class SimpleQuery:
         self.is_table = plan.is_grouped or source.is_table
         self.found: dict[str, str | dict[str, str]] = {}
         """The inferred schemas of undeclared sources, in the format of `Entry.found`."""
+        self.respelled: list[str] = []
+        """The sources whose keys are rewritten, in the format of `Entry.respelled`."""
         self.groups: GroupBy | None = None
         """The grouping of the most recently built application."""
 
@@ -217,6 +229,29 @@ class SimpleQuery:
         is_text = plan.rows.check(groups[0]).type.name == "STRING"
         return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
 
+    def copies_values(self, target: Declaration, names: Sequence[str]) -> bool:
+        """Return whether each value column of the target is the input's field of that name. `names` names the results."""
+        source, plan = self._source, self.plan
+        is_json = target.value_format == "JSON" and self.semantics > SECOND_SEMANTICS
+        if not isinstance(source, SingleSource) or plan.is_grouped or self._exploded.cubes:
+            return False
+        by_name = {name: column.expression for name, column in zip(names, plan.selected, strict=True)}
+        return (
+            (is_json or target.value_format in SCHEMA_TYPES)
+            and set(target.value_names) == set(source.table.value_columns)
+            and all(
+                isinstance(by_name[name], syntax.Name) and plan.rows.used([by_name[name]]) == [name]
+                for name in target.value_names
+            )
+        )
+
+    def _source_of_tombstones(self, keys: Sequence[syntax.Expression]) -> SingleSource | None:
+        """Return the source if its tombstones get a new key, which they do if the old key alone determines it."""
+        source, used = self._source, self.plan.rows.used(keys)
+        if not isinstance(source, SingleSource) or self.is_table or self.query.where is not None:
+            return None
+        return source if used and source.has_values and source.table.are_in_key(used) else None
+
     def application(
         self,
         cluster: Cluster,
@@ -249,7 +284,17 @@ class SimpleQuery:
             names = plan.rows.used(
                 [expression for expression in plan.inputs if expression is not plan.groups[0]]
             )
-        flow = self._source.flow(app, names, keeps=plan.is_grouped)
+        columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
+        keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
+        has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
+        encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
+        keys = (
+            [columns[name].expression for name in target.keys.names] if encodes_keys else query.partition_by
+        )
+        if keyed := self._source_of_tombstones(keys):
+            flow = keyed.flow_with_keys_of_tombstones(app, names)
+        else:
+            flow = self._source.flow(app, names, keeps=plan.is_grouped)
         rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters, self.semantics)
         of, where = flow.of, None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)
@@ -264,22 +309,22 @@ class SimpleQuery:
             write_results(results, target, has_final_keys=False, sets_time=True)
             return app
         stream = of.to_stream() if isinstance(of, StreamsTable) else of
-        columns = dict(zip(target.order if inserts else plan.names, plan.selected, strict=True))
-        keeps_keys = self.keeps_keys(cluster, target) if inserts else self.is_table
-        has_own_keys = inserts or target.keys.format == "KAFKA" or target.key_in_value is False
-        encodes_keys = bool(target.keys.columns) and has_own_keys and not keeps_keys
         if encodes_keys:
-            keys = [columns[name].expression for name in target.keys.names]
             stream = stream.rekey(encoded_key(rows, keys, target, self._parameters))
         elif target.keys.format == "NONE" and not target.keys.columns and not self.is_table:
             stream = stream.rekey(StreamExpression("NULL", lambda some: [None] * len(some)))
         elif query.partition_by:
             stream = stream.rekey(rows.key(query.partition_by))
+        if keyed:
+            stream = batches(stream, with_tombstones, flow.shape.type, is_by_row=True)
         values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
         selected = self._selected(rows, values, target)
-        step = stream.flat_map if self._exploded.cubes else stream.map
+        if self.copies_values(target, list(columns)):
+            stream = batches(stream, copied(selected, target), "bytes", is_by_row=True)
+        else:
+            stream = (stream.flat_map if self._exploded.cubes else stream.map)(selected, value="bytes")
         # The retention of an existing target would count from an old event time.
-        write_results(step(selected, value="bytes"), target, encodes_keys, sets_time=not inserts)
+        write_results(stream, target, encodes_keys, sets_time=not inserts)
         return app
 
     def _selected(

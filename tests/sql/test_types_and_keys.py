@@ -1,0 +1,209 @@
+"""A value keeps its type, and a key its identity, in pull, simple and nested queries over two partitions."""
+
+from __future__ import annotations
+
+from datetime import date, datetime
+from decimal import Decimal
+from struct import pack
+
+import pytest
+
+from streamlog.sql.persistent import planner
+from tests.sql.typed_records import both_ways, memory_cluster, rows
+
+
+@pytest.fixture
+def cluster():
+    with memory_cluster() as cluster:
+        yield cluster
+
+
+def spread(cluster, topic, *records):
+    """Write values, or pairs of a key and a value, to two partitions in turn."""
+    cluster.create_topic(topic, partitions=2, exist_ok=True)
+    with cluster.producer() as producer:
+        for number, record in enumerate(records):
+            key, value = record if isinstance(record, tuple) else (None, record)
+            producer.send(topic, value, key, partition=number % 2)
+
+
+def declare(cluster, name, columns, *records, kind="STREAM"):
+    cluster.sql(f"CREATE {kind} {name} ({columns}) WITH (partitions=2)")
+    spread(cluster, name, *records)
+
+
+def written(cluster, name):
+    cluster.sql(f"SELECT * FROM {name}")
+    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
+        consumer.assign([(name, 0), (name, 1)])
+        consumer.seek_to_beginning()
+        return {(record.key, record.value) for record in consumer}
+
+
+def warnings(cluster, query):
+    return "\n".join(map(str, cluster.sql(query).warnings))
+
+
+@pytest.mark.parametrize("form", ["x", "ARRAY[x]", "STRUCT(f := x)"])
+@pytest.mark.parametrize(
+    ("left", "right", "values"),
+    [("DECIMAL(10, 2)", "DOUBLE", (b"19.99", b"19.99")), ("DATE", "TIMESTAMP", (b"1", b"86400000"))],
+)
+def test_set_operations_compare_in_the_common_type(cluster, form, left, right, values):
+    for name, type, value in zip("ab", (left, right), values, strict=True):
+        declare(cluster, name, f"x {type}", *[b'{"x":%b}' % value] * 2)
+    query = f"SELECT {form} AS x FROM a {{}} SELECT {form} FROM b"
+    expected = rows(cluster, f"SELECT {form} FROM b LIMIT 1")
+    assert both_ways(cluster, query.format("UNION")) == rows(cluster, query.format("INTERSECT")) == expected
+    assert rows(cluster, query.format("EXCEPT")) == []
+
+
+def test_branches_have_the_common_type(cluster):
+    values = b'{"p":19.99,"d":1}', b'{"f":19.99,"t":86400000}'
+    declare(cluster, "s", "p DECIMAL(10, 2), f DOUBLE, d DATE, t TIMESTAMP", *values)
+    query = "SELECT COALESCE(p, f) AS x, CASE WHEN t IS NULL THEN d ELSE t END AS y FROM s"
+    assert both_ways(cluster, query) == [(19.99, datetime(1970, 1, 2))] * 2
+
+
+@pytest.mark.parametrize("source", ["s", "(SELECT * FROM s)"])
+@pytest.mark.parametrize(
+    ("interval", "expected"),
+    [
+        ("INTERVAL 12 HOURS", [datetime(2026, 1, 5, 12)] * 2),
+        ("n * INTERVAL 12 HOURS", [datetime(2026, 1, 5, 12), datetime(2026, 1, 6)]),
+        ("n * INTERVAL 1 DAY", [date(2026, 1, 6), date(2026, 1, 7)]),
+        ("INTERVAL 1 MONTH", [date(2026, 2, 5)] * 2),
+    ],
+)
+def test_date_plus_interval_has_a_type(cluster, source, interval, expected):
+    declare(cluster, "s", "d DATE, n INT", b'{"d":"2026-01-05","n":1}', b'{"d":"2026-01-05","n":2}')
+    assert both_ways(cluster, f"SELECT d + {interval} AS due FROM {source}") == [(due,) for due in expected]
+
+
+def test_stored_group_by_of_an_untyped_date_resumes(cluster, monkeypatch):
+    declare(cluster, "s", "d DATE", *[b'{"d":"2026-01-05"}'] * 2)
+    query = "SELECT d + INTERVAL 1 DAY AS due, COUNT(*) AS n FROM s GROUP BY d + INTERVAL 1 DAY"
+    plan = planner.Planner.persistent_query
+
+    def as_second_version(self, text, query, parameters, before=None, kind=None):
+        return plan(self, text, query, parameters, before or planner.CatalogueEntry(None, semantics=2), kind)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(planner.Planner, "persistent_query", as_second_version)
+        cluster.sql(f"CREATE TABLE t AS {query}; SELECT * FROM t; PAUSE t")
+    spread(cluster, "s", b'{"d":"2026-01-05"}')
+    cluster.sql("RESUME t")
+    assert rows(cluster, "SELECT * FROM t") == [("2026-01-06", 3)]
+
+
+@pytest.mark.parametrize("condition", ["TRUE", "id = 6", "rowoffset = 3 AND id = 6"])
+def test_a_fraction_beyond_the_sample_decides_division(cluster, condition):
+    spread(cluster, "s", *(b'{"id":%d,"price":10}' % id for id in range(2400)), b'{"id":-1,"price":10.5}')
+    query = f"SELECT id, price / 4 AS share FROM s WHERE {condition}"
+    assert (6, 2.5) in both_ways(cluster, query)
+
+
+def test_a_value_does_not_depend_on_its_block(cluster):
+    declare(cluster, "s", "id INT, hours DOUBLE, x ANY", b'{"id":1,"x":10}', b'{"id":2}')
+    spread(cluster, "s", b'{"id":3,"hours":7.5,"x":10.5}', b'{"id":4,"x":1.5}')
+    query = "SELECT id, COALESCE(hours, 1) / 2 AS half, COALESCE(x, 1) / 4 AS share FROM s"
+    expected = [(1, 0.5, 2), (2, 0.5, 0), (3, 3.75, 2.625), (4, 0.5, 0.375)]
+    assert both_ways(cluster, query) == expected
+    assert [rows(cluster, f"{query} WHERE id = {id}")[0] for id in range(1, 5)] == expected
+
+
+def test_round_of_a_wide_decimal(cluster):
+    declare(cluster, "s", "k STRING, p DECIMAL(15, 2), n DECIMAL(15, 2)", b'{"k":"a","p":2,"n":1}')
+    spread(cluster, "s", b'{"k":"a","p":3,"n":1}', b'{"k":"a","p":3,"n":1}')
+    cluster.sql("CREATE TABLE t AS SELECT k, ROUND(SUM(p * n) / SUM(n * n), 2) AS mean FROM s GROUP BY k")
+    assert rows(cluster, "SELECT mean FROM t") == [(Decimal("2.67"),)]
+
+
+def test_range_frame_of_long_decimals(cluster):
+    declare(cluster, "s", "p DECIMAL(38, 0)", *(b'{"p":%d}' % (10**35 + n) for n in (1, 2, 9)))
+    query = "SELECT COUNT(*) OVER (ORDER BY p RANGE 1 PRECEDING) FROM s ORDER BY p"
+    assert rows(cluster, query) == [(1,), (2,), (1,)]
+
+
+@pytest.mark.parametrize(
+    ("type", "exact", "inexact"),
+    [
+        ("INTEGER", b"2.0", b"2.75"),
+        ("INTEGER", b'"2"', b'"2.75"'),
+        ("DECIMAL(4, 2)", b"1.500", b"1.005"),
+        ("ARRAY<STRUCT<N INTEGER>>", b'[{"n":2.0}]', b'[{"n":2.75}]'),
+    ],
+)
+def test_a_declared_type_that_changes_a_value_warns(cluster, type, exact, inexact):
+    declare(cluster, "s", f"x {type}", *[b'{"x":%b}' % exact] * 2)
+    cluster.sql("CREATE STREAM kept AS SELECT x, 1 AS one FROM s")
+    assert warnings(cluster, "SELECT x FROM s") == warnings(cluster, "SELECT x FROM kept") == ""
+    spread(cluster, "s", b'{"x":%b}' % inexact)
+    for name in ("s", "kept"):
+        assert f"1 value changed in column x {type} of s" in warnings(cluster, f"SELECT x FROM {name}")
+
+
+def test_insert_that_rounds_warns(cluster):
+    declare(cluster, "s", "x DECIMAL(4, 2)")
+    assert "1 value changed in column x" in warnings(cluster, "INSERT INTO s VALUES (1.5), (1.005)")
+
+
+@pytest.mark.parametrize("key", [b"00042", pack(">i", 42)])
+@pytest.mark.parametrize("source", ["orders", "(SELECT * FROM orders)"])
+def test_join_compares_the_values_of_keys(cluster, key, source):
+    records = (key, b'{"city":"Oulu"}'), (b"007", b'{"city":"Pori"}')
+    declare(cluster, "customers", "id INT PRIMARY KEY, city STRING", *records, kind="TABLE")
+    declare(cluster, "orders", "customer INT")
+    cluster.sql(f"CREATE STREAM j AS SELECT c.city FROM {source} o JOIN customers c ON o.customer = c.id")
+    cluster.sql("SELECT * FROM j")
+    spread(cluster, "orders", b'{"customer":42}', b'{"customer":7}')
+    assert sorted(rows(cluster, "SELECT city FROM j")) == [("Oulu",), ("Pori",)]
+    assert warnings(cluster, "SELECT city FROM j") == ""
+
+
+def test_join_warns_of_a_spelling_that_appears_later(cluster):
+    declare(cluster, "customers", "id INT PRIMARY KEY, city STRING", (b"1", b"{}"), kind="TABLE")
+    declare(cluster, "orders", "customer INT")
+    cluster.sql("CREATE STREAM j AS SELECT c.city FROM orders o JOIN customers c ON o.customer = c.id")
+    assert warnings(cluster, "SELECT * FROM j") == ""
+    spread(cluster, "customers", (b"042", b"{}"))
+    assert "1 value may be matched wrongly in the key of customers" in warnings(cluster, "SELECT * FROM j")
+
+
+@pytest.mark.parametrize(
+    ("columns", "keys"),
+    [
+        ("a INT PRIMARY KEY", (b"042", b"42")),
+        ("a DATE PRIMARY KEY", (b"1", b"1970-01-02")),
+        ("a INT PRIMARY KEY, b STRING PRIMARY KEY", (b'[1, "x"]', b'[1,"x"]')),
+    ],
+)
+def test_table_has_one_row_for_two_spellings(cluster, columns, keys):
+    declare(cluster, "t", f"{columns}, v INT", *((key, b'{"v":1}') for key in keys), kind="TABLE")
+    assert both_ways(cluster, "SELECT v, COUNT(*) AS n FROM t GROUP BY v", "TABLE") == [(1, 1)]
+
+
+@pytest.mark.parametrize("options", ["", "WITH (key_format='KAFKA')"])
+def test_tombstone_gets_the_new_key(cluster, options):
+    declare(cluster, "s", "id STRING KEY, city STRING", (b"ann", b'{"city":"Oulu"}'), (b"bob", None))
+    cluster.sql(f"CREATE STREAM t {options} AS SELECT UCASE(id) AS id, city FROM s PARTITION BY UCASE(id)")
+    assert written(cluster, "t") == {(b"ANN", b'{"city":"Oulu"}'), (b"BOB", None)}
+
+
+def test_unwrapped_null_is_a_tombstone(cluster):
+    declare(cluster, "s", "id STRING KEY, city STRING", (b"ann", b'{"city":"null"}'), (b"bob", b"{}"))
+    cluster.sql("CREATE STREAM t WITH (wrap_single_value=false) AS SELECT id, city FROM s")
+    assert written(cluster, "t") == {(b"ann", b'"null"'), (b"bob", None)}
+
+
+def test_maps_keep_a_null_key(cluster):
+    declare(cluster, "s", "k STRING, n INT", b'{"n":1}', b'{"k":"a","n":1}')
+    query = "SELECT MAP(k := n) AS m, AS_MAP(ARRAY[k], ARRAY[n]) AS o FROM s"
+    assert both_ways(cluster, query) == [({"a": 1}, {"a": 1}), ({"null": 1}, {"null": 1})]
+
+
+def test_unchanged_json_keeps_its_bytes(cluster):
+    same = b'{ "x": 0.12345678901234567890123, "id": 1 }'
+    declare(cluster, "s", "id INT, x DOUBLE", same, b'{"id":2,"x":1.5,"secret":1}', b'{"id":0}')
+    cluster.sql("CREATE STREAM t AS SELECT * FROM s WHERE id > 0")
+    assert written(cluster, "t") == {(None, same), (None, b'{"id":2,"x":1.5}')}
