@@ -55,7 +55,7 @@ _ONE_SPELLING: Final = ("STRING", "BYTES", "ANY")
 _AS_JSON: Final = {
     **dict.fromkeys(("INTEGER", "BIGINT"), rb"0|-?[1-9]\d*"),
     "BOOLEAN": rb"true|false",
-    "STRING": rb'"[^"\\]*"',
+    "STRING": rb'"[^"\\\n]*"',
     "DATE": rb'"\d{4}-\d\d-\d\d"',
 }
 """The usual values of some types, as the PLAIN format writes them."""
@@ -206,17 +206,26 @@ class KeyLayout(msgspec.Struct, frozen=True):
             types = tuple(type.name for _, type in self.columns)
             if len(types) == 1 and types[0] in _ONE_SPELLING:
                 return keys
-            if self.format != "KAFKA" and all(map(_plain_pattern(types).fullmatch, filter(None, keys))):
+            if self.format != "KAFKA" and _are_plain(keys, types):
                 return keys
         return self.converted(keys, self.as_plain())
 
 
+def _are_plain(keys: Sequence[bytes | None], types: tuple[str, ...]) -> bool:
+    """Return True only if all keys are in the PLAIN format. One match for all of them is several times faster."""
+    present = list(filter(None, keys))
+    lines = b"\n".join([*present, b""])
+    return lines.count(b"\n") == len(present) and _plain_pattern(types).fullmatch(lines) is not None
+
+
 @lru_cache(256)
 def _plain_pattern(types: tuple[str, ...]) -> re.Pattern[bytes]:
-    """Return a pattern that matches only keys that are already in the PLAIN format, and most of those."""
+    """Return a pattern that matches lines of keys in the PLAIN format, except for some unusual ones."""
     parts = [_AS_JSON.get(name, rb"(?!)") for name in types]
     several = rb"\[%b\]" % b",".join(rb"(?:%b|null)" % part for part in parts)
-    return re.compile(rb"(?:%b)(?:@[-\d]+)?" % (several if len(parts) > 1 else parts[0].replace(b'"', b"")))
+    return re.compile(
+        rb"(?:(?:%b)(?:@[-\d]+)?\n)*" % (several if len(parts) > 1 else parts[0].replace(b'"', b""))
+    )
 
 
 def is_null(key: bytes) -> bool:
