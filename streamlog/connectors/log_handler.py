@@ -19,6 +19,7 @@ from __future__ import annotations
 import logging
 import os
 import sys
+import warnings
 import weakref
 from collections import deque
 from datetime import datetime, timezone
@@ -71,7 +72,7 @@ class LogHandler(logging.Handler):
         self._topic = topic
         self._buffer_memory = buffer_memory
         self._cluster, self._is_shared = weakref.ref(cluster), is_shared(cluster)
-        self._is_closed = False
+        self._is_closed = self._may_warn = False
         self._producer = cluster.producer()
         self._start(cluster)
 
@@ -83,15 +84,15 @@ class LogHandler(logging.Handler):
         runtime = runtime_of(cluster)
         self._sending = runtime.lock()
         self._service = Service(runtime, "streamlog-log-handler", self._step)
-        self._unregister = before_closing(cluster, self.close)
+        self._unregister = before_closing(cluster, self._close)
         self._process = os.getpid()
+        if (util := sys.modules.get("multiprocessing.util")) is not None and util.process.parent_process():
+            util.Finalize(None, self.flush, exitpriority=1)  # its workers skip the `atexit` hooks
 
     def _is_usable(self) -> bool:
         """Return whether this process can send. The caller holds the handler's lock."""
         if os.getpid() != self._process and self._is_shared and (cluster := self._cluster()) is not None:
             self._start(cluster)
-            if (util := sys.modules.get("multiprocessing.util")) is not None:
-                util.Finalize(None, self.flush, exitpriority=1)  # its workers skip the `atexit` hooks
         return os.getpid() == self._process
 
     @property
@@ -122,6 +123,14 @@ class LogHandler(logging.Handler):
         is_full = self._added_bytes - self._taken_bytes + len(value) > self._buffer_memory
         if is_full or not is_usable:
             self._discarded += 1
+            if self._may_warn and not sys.is_finalizing():
+                self._may_warn = False
+                warnings.warn(
+                    f"the LogHandler for {self._topic!r} is closed and drops all records. logging.config.dictConfig "
+                    "closes existing handlers, so add it after calls such as django.setup()",
+                    RuntimeWarning,
+                    stacklevel=1,
+                )
             return
         self._added_bytes += len(value)
         self._waiting.append((value, int(record.created * 1000)))
@@ -199,6 +208,10 @@ class LogHandler(logging.Handler):
 
     def close(self) -> None:
         """Send the queued records and stop accepting new ones."""
+        self._may_warn |= not self._is_closed
+        self._close()
+
+    def _close(self) -> None:
         self.acquire()  # wait for any `emit` call in progress
         was_closed, self._is_closed = self._is_closed, True
         self.release()

@@ -209,3 +209,35 @@ def test_over_kafkas_protocol(cluster, logger) -> None:
         for number in range(300):
             logger.info("%d", number)
     assert [line["message"] for line in lines(cluster)] == [str(number) for number in range(300)]
+
+
+OWN_HANDLER = """
+import logging, multiprocessing, sys, streamlog
+from streamlog import connectors
+def work():
+    global own
+    own = streamlog.open(sys.argv[1], shared=True)
+    logging.getLogger().addHandler(connectors.LogHandler(own, "lines"))
+    for number in range(50):
+        logging.error("%d", number)
+with streamlog.open(sys.argv[1], shared=True) as cluster:
+    worker = multiprocessing.get_context("fork").Process(target=work)
+    worker.start()
+    worker.join()
+"""
+
+
+def test_handler_that_a_worker_creates_sends_its_queue_at_exit(tmp_path: Path) -> None:
+    environment = {**os.environ, "PYTHONPATH": str(ROOT)}
+    subprocess.run([sys.executable, "-c", OWN_HANDLER, tmp_path], env=environment, check=True)
+    with streamlog.open(tmp_path) as cluster:
+        assert sorted(int(line["message"]) for line in lines(cluster)) == list(range(50))
+
+
+def test_handler_that_logging_has_closed_warns_of_dropped_records() -> None:
+    with streamlog.open(":memory:") as cluster:
+        handler = connectors.LogHandler(cluster, "lines")
+        handler.close()  # as `logging.config.dictConfig` does
+        with pytest.warns(RuntimeWarning, match="is closed and drops all records"):
+            handler.handle(logging.makeLogRecord({"name": "shop", "msg": "late"}))
+        assert handler.dropped == 1
