@@ -69,7 +69,9 @@ class LockFileClaim:
         if descriptor >= 0:
             os.close(descriptor)
 
-    __del__ = release
+    def __del__(self) -> None:
+        if self._descriptor >= 0:
+            os.close(self._descriptor)
 
 
 def allocate_lock_file(
