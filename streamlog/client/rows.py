@@ -160,7 +160,11 @@ class Rows(Sequence[Row]):
             UnsupportedOperationError: pandas is not installed.
         """
         pandas = _imported("pandas", "df()")
-        return pandas.DataFrame(dict(zip(self.columns, self._by_column(), strict=True)))
+        columns = [  # by default, pandas would turn integers with a NULL into floats
+            pandas.array(column) if set(map(type, column)) == {int, type(None)} else column
+            for column in self._by_column()
+        ]
+        return pandas.DataFrame(dict(zip(self.columns, columns, strict=True)))
 
     def _by_column(self) -> list[list[Any]]:
         if not self._values:

@@ -18,7 +18,7 @@ from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
-from streamlog.streams.rows.formats import Format, format_of, uses_registry
+from streamlog.streams.rows.formats import Format, computed_keys, format_of, uses_registry
 from streamlog.streams.rows.links import NO_LINKS, Links
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
@@ -191,21 +191,23 @@ class Program:
         results: ComputeColumn | None = None,
     ) -> AnyTable:
         """Wrap the output of a node that emits table updates in a `Table`."""
+        key_format.compare()
         return Table(self, node, key_format, value_format, windows, results)
 
     def grouped(
         self, of: StreamOrTable, key: ColumnFunction | None, key_format: Format
     ) -> Grouped[Value, Value]:
         """Group a stream or table by `key`, or by the record key if that is None."""
+        key_format.compare()
         return Grouped(of, key, key_format)
 
-    def format(self, given: object, option: str) -> Format:
-        """Return the format that an argument selects, or raise ConfigError."""
+    def format(self, given: object, option: str, topic: str | None = None) -> Format:
+        """Return the format that an argument selects, or raise ConfigError. `topic` is the input that it reads."""
         if uses_registry(given):
             from streamlog.streams.rows.schema_formats import SchemaFormat
 
             codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
-            return SchemaFormat(codec, option == "key", self.name, lambda: self.cluster)
+            return SchemaFormat(codec, option == "key", self.name, lambda: self.cluster, topic)
         return format_of(given, option, self._nonce)
 
     def key_format(self, given: object) -> Format:
@@ -218,7 +220,7 @@ class Program:
                 value=repr(given),
                 allowed="one function or expression",
             )
-        return self.format("str" if given is None else given, "key")
+        return computed_keys(self.format("str" if given is None else given, "key"))
 
     # -- stores ----------------------------------------------------------------------------------------------
 

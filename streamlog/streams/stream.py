@@ -21,6 +21,7 @@ from streamlog.streams.rows.formats import Format, uses_registry, written_keys
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
 from streamlog.streams.steps.evaluation import computed, elements_of
+from streamlog.streams.steps.joins.join_keys import aligned, guarded
 
 if TYPE_CHECKING:
     from streamlog.streams.grouped import Grouped
@@ -201,10 +202,19 @@ class Stream(SuggestsNames, Generic[K, V]):
         Returns:
             A stream of the same values with the new keys.
         """
+
+        def change(rows: RowBatch, results: list[Any]) -> RowBatch:
+            rows = rows.with_keys(written_keys(results))
+            if rows.headers and uses_registry(self.key_format):
+                from streamlog.schemas.frames import KEY_HEADER, without_header
+
+                rows.headers = [without_header(own, KEY_HEADER) for own in rows.headers]
+            return rows
+
         stream = self._column_step(
             "rekey",
             key,
-            lambda rows, results: rows.with_keys(written_keys(results)),
+            change,
             with_key=with_key,
             key_format=self.program.key_format(format),
         )
@@ -238,7 +248,8 @@ class Stream(SuggestsNames, Generic[K, V]):
                 if not on_copies:
                     rows = task.owned(node, rows)
                 if with_key:
-                    rows = rows.with_values(list(zip(rows.keys, rows.shown, strict=True)), rows.encoded)
+                    keys = self.key_format.decodable(rows)
+                    rows = rows.with_values(list(zip(keys, rows.shown, strict=True)), rows.encoded)
                 if overlapping is None:
                     results, rows = computed(task, column.on_copies() if on_copies else column, rows, node)
                 else:
@@ -549,7 +560,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         if kind == "stream":
             from streamlog.streams.steps.joins.stream_join import join_streams
 
-            return join_streams(self, word, other, function, value, *rest, where=where)
+            left, right = aligned(self, other)
+            return guarded(join_streams(left, word, right, function, value, *rest, where=where), left, right)
         if kind != "table" or word == "outer_join" or any(option is not None for option in rest):
             raise ConfigError(
                 f"{word}({other!r:.80}): expected a stream and a time limit such as within='15m', or, "
@@ -560,7 +572,9 @@ class Stream(SuggestsNames, Generic[K, V]):
             )
         from streamlog.streams.steps.joins.table_join import checked_condition, checked_joiner, join_table
 
-        return join_table(self, word, other, checked_joiner(function, word), value, checked_condition(where))
+        joiner, condition = checked_joiner(function, word), checked_condition(where)
+        left, right = aligned(self, other)
+        return guarded(join_table(left, word, right, joiner, value, condition), left, right)
 
     # -- deduplication and top-N -----------------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import all_computed
+from streamlog.streams.steps.joins.join_keys import aligned, guarded
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -318,7 +319,8 @@ class Table(SuggestsNames, Generic[K, V]):
             )
         if on is not None:
             return join_foreign(self, word, other, function, on, value)
-        return join_tables(self, word, other, function, value)
+        left, right = aligned(self, other)
+        return guarded(join_tables(left, word, right, function, value), left, right)
 
     def group_by(self, key: Callable[[V], R], format: object = None) -> Grouped[R, V]:
         """Group the rows by a key computed from their values. A changed row's old value is retracted.

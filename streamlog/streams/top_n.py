@@ -51,6 +51,7 @@ class TopArguments:
             )
         self.n, self.smallest = n, smallest
         self.by = ColumnFunction(by, "top").on_copies()  # it is also applied to stored values
+        self.by.sorted_by = self.by
 
     def __repr__(self) -> str:
         return f"{'smallest' if self.smallest else 'largest'} {self.n} by {self.by}"
@@ -73,6 +74,8 @@ class WindowTop(Aggregate):
             return None if compared is None else [compared, value]
 
         super().__init__(with_compared)
+        assert self.argument is not None
+        self.argument.sorted_by = arguments.by
         self._arguments = arguments
         self._order = arguments.ranking(lambda pairs: [pair[0] for pair in pairs]).order
 

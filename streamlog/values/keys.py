@@ -37,25 +37,27 @@ def is_typed_string(key: bytes) -> bool:
     return _TYPED_STRING.fullmatch(key) is not None
 
 
+def value_of(key: bytes) -> Any:
+    """Return the value of a key in plain form. Text that is valid JSON is taken for JSON."""
+    try:
+        return msgspec.json.decode(key)
+    except (msgspec.DecodeError, RecursionError):
+        return key.decode()
+
+
 def spelling_of(key: bytes) -> str | None:
-    """Classify a key, for `are_never_equal`. Return None if that says nothing about its topic's other keys."""
+    """Describe how a key is written. Keys of different spellings never have the same bytes.
+
+    Return None if the key says nothing about the other keys of its topic.
+    """
     if key[:1] == b"\0":
         return "binary"
-    if unquoted(key) != key:
-        return "quoted"
-    if is_typed_string(key):
-        return "unquoted"
+    if key[:1] == b'"' == key[-1:]:
+        return "text in quotes"
     if key[:1] in (b"{", b"["):
         try:
-            return "compact JSON" if KEY_ENCODER.encode(msgspec.json.decode(key)) == key else "other JSON"
+            is_plain = KEY_ENCODER.encode(msgspec.json.decode(key)) == key
+            return "compact JSON with sorted fields" if is_plain else "JSON with spaces or unsorted fields"
         except (msgspec.DecodeError, RecursionError):
             pass
     return "text" if key and key.isascii() and key.decode().isprintable() else None
-
-
-def are_never_equal(first: str, second: str) -> bool:
-    """Return whether keys of two spellings have different bytes even if their values are equal."""
-    both = {first, second}
-    return len(both) > 1 and (
-        "binary" in both or both in ({"quoted", "unquoted"}, {"compact JSON", "other JSON"})
-    )

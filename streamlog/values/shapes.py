@@ -175,6 +175,19 @@ def widened(shape: TypeShape, other: TypeShape, keeps_names: bool = False) -> Ty
     return TypeShape("decimal", precision=whole + scale, scale=scale)
 
 
+def may_be_versions(first: TypeShape, second: TypeShape) -> bool:
+    """Return whether values of two shapes can be equal after conversion."""
+    if first.kind == second.kind == "record":
+        return any(map(second.counterpart, first.fields))
+    kinds = first.kind, second.kind
+    return (
+        len(set(kinds)) == 1
+        or set(kinds) <= set(_DIGITS)
+        or kinds in _PROMOTIONS
+        or kinds[::-1] in _PROMOTIONS
+    )
+
+
 # -- reading a value as another version ------------------------------------------------------------------
 
 

@@ -7,6 +7,7 @@ An expression is compiled to a list comprehension, once for dicts and once for o
 `ColumnFunction` gives both the same interface.
 
 Expressions follow Python's rules: a missing field or a None operand raises what it would in a function.
+Decimals are not rounded, unless the expression has a division or a power.
 """
 
 from __future__ import annotations
@@ -14,6 +15,9 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from copy import copy
+from decimal import localcontext
+from functools import partial
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from streamlog.errors import ConfigError
@@ -21,6 +25,7 @@ from streamlog.streams.rows.async_calls import is_async, may_return_awaitable, r
 from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import ComputeColumn, Value
+from streamlog.values.numbers import EXACT
 
 Function: TypeAlias = Callable[[Value], Value]
 
@@ -133,7 +138,13 @@ class Expression:
         constants = {f"c{number}": f"c{number}" for number in range(len(self._constants))}
         source = self._template.format(r="r", **readers, **constants)
         compiled: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [{source} for r in rows]", names)
-        return compiled
+        is_exact = re.search(r"[-+*]", self._template) and not re.search(r"/|\*\*", self._template)
+        return partial(_exactly, compiled) if is_exact else compiled
+
+
+def _exactly(compute: ComputeColumn, values: list[Value]) -> list[Value]:
+    with localcontext(EXACT):
+        return compute(values)
 
 
 def _operator(symbol: str, swap: bool) -> Callable[[Expression, object], Expression]:
@@ -174,6 +185,7 @@ class ColumnFunction:
         "name",
         "may_defer",
         "modifies",
+        "sorted_by",
         "_copies",
         "_function",
         "_unchecked",
@@ -203,6 +215,8 @@ class ColumnFunction:
         self._expression = given if isinstance(given, Expression) else None
         self.modifies = self._expression is None and not is_read_only(given)
         """Whether it may change the values that it is applied to."""
+        self.sorted_by: ColumnFunction | None = None
+        """For a top-N, what the values are sorted by later, when their headers are gone."""
         self._copies = False
         self.may_defer = False
         """Whether `fill` may append awaitables. One check per column is cheaper than one per call."""
@@ -242,6 +256,15 @@ class ColumnFunction:
     def has_constants(self) -> bool:
         """Whether it is an expression with constants, which all of its results may refer to."""
         return self._expression is not None and bool(self._expression._constants)
+
+    @property
+    def needs_cell_types(self) -> bool:
+        """Whether it is an expression that computes with its fields, and does not take them for text."""
+        if self._expression is None or not self._expression._template.startswith("("):
+            return False
+        constants = self._expression._constants
+        items = chain.from_iterable(own if isinstance(own, frozenset) else [own] for own in constants)
+        return not any(isinstance(item, str) for item in items)
 
     @property
     def is_pure(self) -> bool:

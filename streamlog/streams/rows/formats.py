@@ -22,7 +22,8 @@ decoded one by one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from itertools import chain
 from keyword import iskeyword
@@ -35,14 +36,15 @@ from streamlog._native import speedups
 from streamlog.client import serde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
-from streamlog.streams.rows.batch import has_none, types_in
+from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.foreign_types import encode_hook, is_pydantic, pydantic_adapter
-from streamlog.values.keys import KEY_ENCODER, written_key
+from streamlog.values.keys import KEY_ENCODER, value_of, written_key
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
+    from streamlog.record import Headers
 
 Bytes = list[bytes | None]
 UNNAMED: Final = object()
@@ -68,6 +70,10 @@ class Format:
     """Whether values are decoded to a declared type."""
     is_named = True
     """Whether the application specified this format."""
+    is_binary = False
+    """Whether its keys are known to differ from their plain form (see `values.keys`)."""
+    is_compared = False
+    """Whether a step groups or joins by keys of this format."""
     is_small = False
     """Whether every value is known to be a few numbers."""
     fields: tuple[str, ...] = ("key", "value", "timestamp")
@@ -77,6 +83,7 @@ class Format:
 
     def __init__(self, name: str, codec: serde.Serde[Value]) -> None:
         self.name = name
+        self.is_binary |= name in ("int64", "msgpack")
         self.decode_one: Callable[[bytes], Value] = codec.deserialize
         self.encode_one: Callable[[Value], bytes | None] = codec.serialize
 
@@ -94,6 +101,21 @@ class Format:
     def self_contained(self, columns: Columns) -> Columns:
         """Return records whose values can be decoded without their headers."""
         return columns
+
+    def decodable(self, rows: RowBatch) -> Bytes:
+        """Return the keys of rows in the form that `decode` takes."""
+        return rows.keys
+
+    def check_keys(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
+        """Raise ConfigError if the bytes of input keys do not show whether the keys are equal."""
+
+    def compare(self) -> None:
+        """Note that a step groups or joins by keys of this format."""
+        getattr(self, "base", self).is_compared = True
+
+    def key_encoder(self) -> Callable[[Value], bytes | None]:
+        """Return the function that encodes a key as the keys of this format's topic are."""
+        return self.encode_one if self.is_binary else written_key
 
     def only(self, fields: frozenset[str]) -> Format:
         """Return a format that decodes at least these fields of each value."""
@@ -206,6 +228,54 @@ class _Written(Format):
 
     def encode(self, column: list[Value]) -> Bytes:
         return _as_written(column, None)
+
+
+class ComputedKeys(Format):
+    """The format of keys that a step has computed, which are in plain form unless they were bytes."""
+
+    def __init__(self, base: Format) -> None:
+        super().__init__(base.name, serde.Serde(written_key, self._decode_one))
+        self.base, self.is_binary = base, False
+
+    def decodable(self, rows: RowBatch) -> Bytes:
+        return self.base.decodable(rows)
+
+    def _decode_one(self, data: bytes) -> Value:
+        if self.base.is_binary and data[:1] > b"\1":
+            with suppress(UnicodeDecodeError):
+                value = value_of(data)
+                if self.name != "int64" or type(value) is int or len(data) != 8:
+                    return value
+        try:
+            return self.base.decode_one(data)
+        except (msgspec.DecodeError, DeserializationError):
+            if self.base.is_typed:
+                raise
+            return data.decode()
+
+
+def computed_keys(format: Format) -> Format:
+    """Return the format that reads computed keys, given the one that the application has asked for."""
+    is_plain = isinstance(format, ComputedKeys) or not (format.is_binary or format.name == "json")
+    return format if is_plain else ComputedKeys(format)
+
+
+def key_converter(read: Format, encode: Callable[[Value], bytes | None]) -> Callable[[bytes], bytes | None]:
+    """Return a function that converts keys. Computed keys are text, in which other values appear as JSON."""
+
+    def convert(key: bytes) -> bytes | None:
+        value = read.decode_one(key)
+        try:
+            return encode(value)
+        except (SerializationError, TypeError):
+            if not isinstance(value, (str, bytes)):
+                raise
+            other = value_of(written_key(value))
+            if other == value:
+                raise
+            return encode(other)
+
+    return convert
 
 
 class Tagged(list[bytes | None]):
@@ -359,7 +429,7 @@ def exact_format(base: Format, declared: object, can_encode: bool) -> Format:
 def uses_registry(given: object) -> bool:
     """Return whether a format, or the argument that selects one, needs the schema registry."""
     if isinstance(given, Format):
-        return hasattr(given, "serde")
+        return hasattr(getattr(given, "base", given), "serde")
     return isinstance(given, serde.SchemaSerde) or (isinstance(given, str) and given == "schema")
 
 

@@ -1,15 +1,26 @@
-"""The argument of an aggregate that adds its values."""
+"""The arguments of the aggregates that compare or add their values."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from decimal import Decimal
 
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.typedefs import Value
 
 
-class NumberColumn(ColumnFunction):
+class ComparedColumn(ColumnFunction):
+    """An argument whose order matters, so that a CSV cell must have the type of its column."""
+
+    __slots__ = ()
+
+    @property
+    def needs_cell_types(self) -> bool:
+        return self.is_pure
+
+
+class NumberColumn(ComparedColumn):
     """An argument that must be a number. It is checked here, where the error can name the record."""
 
     __slots__ = ()
@@ -21,4 +32,6 @@ class NumberColumn(ColumnFunction):
 
     def fill(self, results: list[Value], values: Iterator[Value]) -> None:
         numbers = map(self._function, self.inputs(values))
-        results.extend(None if value is None else 0 + value for value in numbers)
+        results.extend(
+            None if value is None else value if type(value) is Decimal else 0 + value for value in numbers
+        )

@@ -8,22 +8,27 @@ Values that the application itself encodes for state or repartitioning use the s
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cached_property
+from functools import cached_property, partial
+from itertools import islice
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
+from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.schemas import frames
-from streamlog.schemas.registry import registry_of
+from streamlog.schemas.registry import prefix_of, registry_of
 from streamlog.schemas.serdes import Bound
 from streamlog.streams.rows.formats import Bytes, Format, exact_format
 from streamlog.streams.rows.typedefs import Value
+from streamlog.values.shapes import Misfit, may_be_versions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Headers
+    from streamlog.schemas.decoding import Writer
+    from streamlog.streams.rows.batch import RowBatch
 
 _GUID: Final = b"\1"
 
@@ -32,17 +37,28 @@ class SchemaFormat(Format):
     """A serde of the registry as the format of an application's keys or values."""
 
     fields = FIELDS
+    is_binary = True
 
     def __init__(
-        self, codec: serde.SchemaSerde[Value], is_key: bool, application: str, cluster: Callable[[], Cluster]
+        self,
+        codec: serde.SchemaSerde[Value],
+        is_key: bool,
+        application: str,
+        cluster: Callable[[], Cluster],
+        topic: str | None = None,
     ) -> None:
         """`cluster` is called on first use, because an application may open its cluster late."""
         super().__init__(codec.name, serde.Serde(self._encode_one, self._decode_one))
         self.serde, self._is_key, self._cluster = codec, is_key, cluster
+        self.topic = topic
+        """The input topic whose keys it reads."""
         self.is_typed = getattr(codec.model, "cls", None) is not None
         self.id_headers = () if is_key else (frames.VALUE_HEADER,)
         self._own_topic = f"{application}-{getattr(codec.model, 'label', 'state')}"
         self._bound: dict[str, Bound] = {}
+        self._writers: dict[tuple[int, tuple[int, ...]], Writer] = {}
+        """The schemas that the keys of `topic` have been seen with."""
+        self._header_frame = b""
 
     def bound(self, topic: str) -> Bound:
         """Return the serde for a topic."""
@@ -51,14 +67,70 @@ class SchemaFormat(Format):
         return self._bound[topic]
 
     def _decode_one(self, data: bytes) -> Value:
-        return self.bound(self._own_topic).deserialize(data)
+        decode = self.bound(self._own_topic).deserialize
+        try:
+            return decode(data)
+        except DeserializationError:
+            # A store does not keep the header that has the id of a key's schema.
+            if not self._is_key or not (frame := self._header_frame or self._first_header_frame()):
+                raise
+            return decode(frame + data)
 
     def _encode_one(self, value: Value) -> bytes:
         return self.bound(self._own_topic).serialize(value)
 
     def decode(self, column: Bytes) -> list[Value]:
-        decode = self.bound(self._own_topic).deserialize
+        decode = self._decode_one if self._is_key else self.bound(self._own_topic).deserialize
         return [None if data is None else decode(data) for data in column]
+
+    # -- keys --------------------------------------------------------------------------------------------
+
+    def decodable(self, rows: RowBatch) -> Bytes:
+        return list(frames.with_header_frames(rows.keys, rows.headers, frames.KEY_HEADER))
+
+    def _first_records(self) -> tuple[Bytes, list[Headers]]:
+        """Return the key and the headers of the first record in each partition of `topic`."""
+        partitions = () if self.topic is None else self._cluster().topic(self.topic)
+        records = [record for partition in partitions for record in islice(partition.read(), 1)]
+        return [record.key for record in records], [record.headers for record in records]
+
+    def _first_header_frame(self) -> bytes:
+        for headers in self._first_records()[1]:
+            self._header_frame = (
+                frames.with_header_frame(b"", headers, frames.KEY_HEADER) or self._header_frame
+            )
+        return self._header_frame
+
+    def key_encoder(self) -> Callable[[Value], bytes | None]:
+        registry, (keys, headers) = registry_of(self._cluster()), self._first_records()
+        for writer, (row, *_), _ in registry.decoder.column(keys, headers, is_key=True).groups:
+            framed = frames.with_header_frame(keys[row] or b"", headers[row], frames.KEY_HEADER)
+            prefix = framed[: registry.decoder.writer(framed)[1]] if framed == keys[row] else b""
+            return partial(_encoded_key, prefix, writer)
+        latest = registry.latest(f"{self.topic}-key")
+        if latest is None:
+            raise SerializationError(f"the keys of {self.topic!r} have no schema yet")
+        return partial(_encoded_key, prefix_of(writer := registry.writer(latest), False), writer)
+
+    def check_keys(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
+        """Raise ConfigError if equal keys of `topic` can have different bytes, and a step compares them."""
+        if not self.is_compared:
+            return
+        registry = registry_of(self._cluster())
+        groups = registry.decoder.writers(keys, headers, is_key=True)
+        if groups and not self._writers:  # the stores may hold keys that were read by an earlier run
+            groups += registry.decoder.writers(*self._first_records(), is_key=True)
+        has_ids = frames.with_header_frames(keys, headers, frames.KEY_HEADER) == keys
+        for writer in (group.writer for group in groups):
+            if (writer.schema.id, writer.indexes) in self._writers:
+                continue
+            for other in list(self._writers.values()):
+                shapes = writer.codec.shape, other.codec.shape
+                if may_be_versions(*shapes) and (has_ids or shapes[0] != shapes[1]):
+                    raise _several_schemas(self.topic, other.schema.id, writer.schema.id)
+            self._writers[writer.schema.id, writer.indexes] = writer
+
+    # -- state and output --------------------------------------------------------------------------------
 
     @cached_property
     def exact(self) -> Format:
@@ -89,3 +161,21 @@ class SchemaFormat(Format):
                 (*frames.without_header(listed[row], name), (name, data[:start])),
             )
         return column, listed
+
+
+def _encoded_key(prefix: bytes, writer: Writer, value: Value) -> bytes:
+    try:
+        return prefix + writer.codec.encode(value)
+    except Misfit as error:
+        raise SerializationError(str(error)) from None
+
+
+def _several_schemas(topic: str | None, *ids: int) -> ConfigError:
+    return ConfigError(
+        f"the keys of {topic!r} have the schema ids {min(ids)} and {max(ids)}, so equal keys have different "
+        "bytes and partitions. To group or join by their values, read the topic with app.stream(...)"
+        '.rekey(lambda key, _: key, "json", with_key=True), and add .to_table() for a table',
+        option="key",
+        value=topic,
+        allowed="keys that have one schema id",
+    )

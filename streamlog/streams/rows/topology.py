@@ -162,9 +162,9 @@ class Node:
 
     @property
     def meaning(self) -> str:
-        """A description of all steps up to this one. Functions appear by name, and `peek` is left out."""
+        """A description of all steps up to this one. It names functions, and omits steps that change no value."""
         before = " + ".join(parent.meaning for parent in self.parents)
-        if self.kind == "peek":
+        if self.kind in ("peek", "convert_keys"):
             return before
         return f"{before}{THEN}{self!r}" if before else repr(self)
 

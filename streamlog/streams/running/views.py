@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from abc import ABCMeta
-from collections.abc import ItemsView, Iterable, Iterator, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from functools import cached_property
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
@@ -12,8 +13,10 @@ from streamlog.errors import ConfigError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import to_ms
+from streamlog.streams.rows.formats import uses_registry
 from streamlog.streams.rows.windows import WindowValue
 from streamlog.streams.running.store_reader import StoreReader
+from streamlog.streams.steps.joins.join_keys import KeyEncoder
 from streamlog.streams.steps.sessions import KeyWindows, span_key
 from streamlog.streams.tasks.store import Store, windowed_key
 from streamlog.values.keys import written_key
@@ -151,6 +154,10 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         """Return a view of the values, in the order of `items`."""
         return _StoreValues(self)
 
+    @cached_property
+    def _encode_key(self) -> Callable[[Any], bytes | None]:
+        return KeyEncoder(getattr(self._spec.key_format, "base", self._spec.key_format))
+
     def _encodings(self, key: object) -> tuple[bytes, ...]:
         """Return the bytes under which a key may be stored.
 
@@ -159,7 +166,8 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         if self._has_plain_keys or isinstance(key, bytes):
             return (written_key(key),)
         found: dict[bytes | None, None] = {}
-        for encode in (self._spec.key_format.encode_one, written_key):
+        format = getattr(self._spec.key_format, "base", self._spec.key_format)
+        for encode in (self._encode_key if uses_registry(format) else format.encode_one, written_key):
             try:
                 found[encode(key)] = None
             except Exception:

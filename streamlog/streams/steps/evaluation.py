@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.streams.rows.async_calls import needs_await, resolved
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.copies import copied
+from streamlog.streams.rows.csv_cells import inputs_of
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.typedefs import Value
 
@@ -37,13 +38,14 @@ def all_computed(
     failed: set[int] = set()
     results = []
     for column in columns:
+        values = rows.shown if rows.headers is None else inputs_of(column, rows.shown, rows.headers)
         if column.is_pure:
             try:
-                results.append(column.of(rows.shown))
+                results.append(column.of(values))
                 continue
             except Exception:
                 pass  # the loop below finds the row that failed
-        results.append(filled(task, column.fill, rows.shown, rows, step, failed, column.may_defer))
+        results.append(filled(task, column.fill, values, rows, step, failed, column.may_defer))
     return kept(results, rows, failed)
 
 

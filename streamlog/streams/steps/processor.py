@@ -26,7 +26,7 @@ from streamlog.streams.rows.batch import RowBatch, running_max
 from streamlog.streams.rows.classes import field_names
 from streamlog.streams.rows.copies import copied, is_read_only
 from streamlog.streams.rows.expressions import ColumnFunction, col
-from streamlog.streams.rows.formats import Format
+from streamlog.streams.rows.formats import Format, computed_keys
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream, Value
@@ -103,6 +103,8 @@ class _Processor:
         rows = task.owned(self._node, rows)
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
+        decodable: list[Any] = self._key_format.decodable(rows)
+        is_binary = getattr(self._key_format, "base", self._key_format).is_binary
         try:
             origins: RecordLocations | list[Any] = task.origin.records(order)
         except KeyError:  # a timer or a watermark produced the rows, in a batch without records
@@ -110,7 +112,7 @@ class _Processor:
 
         def call(index: int, value: Any) -> list[Output]:
             key, timestamp, headers = keys[index], timestamps[index], all_headers[index]
-            shown_key = None if key is None else decode_key(key)
+            shown_key = None if key is None else decode_key(decodable[index])
             if origins:
                 columns, at = origins[index]
                 topic, partition, offset = columns.topic, columns.partition, columns.offsets[at]
@@ -118,7 +120,13 @@ class _Processor:
                 topic, partition, offset = "", task.partition, NO_OFFSET
             record = Record(topic, partition, offset, timestamp, shown_key, value, headers)
             result = function(record) if state is None else function(record, state)
-            return [] if result is None else _outputs(resolved(result), key, timestamp, order[index], headers)
+            outputs = (
+                [] if result is None else _outputs(resolved(result), key, timestamp, order[index], headers)
+            )
+            if is_binary and key is not None and outputs:  # an unchanged key keeps its bytes
+                plain = written_key(shown_key)
+                return [(key, *output[1:]) if output[0] == plain else output for output in outputs]
+            return outputs
 
         def fail(index: int, error: Exception) -> None:
             if origins:
@@ -160,7 +168,7 @@ def process(stream: AnyStream, function: Callable[..., Value], store: str | None
             modifies=not is_read_only(function),
         )
     )
-    return program.stream(node, key_format, format, is_moved=True)
+    return program.stream(node, computed_keys(key_format), format, is_moved=True)
 
 
 class Timer:
@@ -309,7 +317,7 @@ class Batch(Mapping[str, list[Any]]):
     @property
     def record_keys(self) -> list[Any]:
         """The decoded keys."""
-        return self._key_format.decode(self._rows.keys)
+        return self._key_format.decode(self._key_format.decodable(self._rows))
 
     @property
     def stored_keys(self) -> list[bytes | None]:

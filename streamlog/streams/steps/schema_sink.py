@@ -6,14 +6,11 @@ from collections.abc import Callable
 from functools import cache
 from typing import TYPE_CHECKING, Any, cast
 
-import msgspec
-
-from streamlog.errors import SerializationError
 from streamlog.schemas import frames
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
-from streamlog.streams.rows.formats import Bytes, Format, written_format
+from streamlog.streams.rows.formats import Bytes, Format, key_converter, written_format
 from streamlog.streams.rows.schema_formats import SchemaFormat
 from streamlog.streams.rows.topology import VALUES, Node, Operate
 from streamlog.streams.steps.evaluation import computed, filled, kept
@@ -64,11 +61,12 @@ def schema_sink(
             format.bound(name).adopt(values)
         keys, headers = rows.keys, rows.headers
         if isinstance(written_key, SchemaFormat):
-            (keys, values), rows = each(task, _key_converter(read_key, written_key, name), keys, rows, values)
+            convert = key_converter(read_key, written_key.bound(name).serialize)
+            (keys, values), rows = each(task, convert, read_key.decodable(rows), rows, values)
             headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
             keys, headers = written_key.with_id_headers(keys, headers)
-        elif isinstance(read_key, SchemaFormat):
-            read_key.bound(name).adopt(frames.with_header_frames(keys, headers, frames.KEY_HEADER))
+        elif isinstance(registered := getattr(read_key, "base", read_key), SchemaFormat):
+            registered.bound(name).adopt(registered.decodable(rows))
         if isinstance(format, SchemaFormat):
             values, headers = format.with_id_headers(values, headers)
         task.sends.append(OutputRecords(name, keys, values, rows.timestamps, headers=headers))
@@ -94,24 +92,3 @@ def schema_sink(
         arguments=described(key=written_key, value=format if converts else None),
     )
     return node
-
-
-def _key_converter(read: Format, written: SchemaFormat, topic: str) -> Callable[[bytes], bytes]:
-    """Return a function that converts keys. Computed keys are text, in which other values appear as JSON."""
-    serialize = written.bound(topic).serialize
-
-    def convert(key: bytes) -> bytes:
-        value = read.decode_one(key)
-        try:
-            return serialize(value)
-        except SerializationError as error:
-            if not isinstance(value, (str, bytes)):
-                raise
-            try:
-                return serialize(msgspec.json.decode(value))
-            except msgspec.DecodeError:
-                if isinstance(value, str):
-                    raise error from None
-                return serialize(value.decode())
-
-    return convert

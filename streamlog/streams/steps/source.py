@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -27,7 +27,13 @@ def source(
 
     def open(task: Task) -> Operate:
         seen = format_for(format, node.wanted)
-        return handed_on if seen is None else lambda rows: decoded(task, seen, rows, node)
+        read: Operate = handed_on if seen is None else lambda rows: decoded(task, seen, rows, node)
+
+        def read_checked(rows: RowBatch) -> RowBatch:
+            key_format.check_keys(rows.keys, rows.headers)
+            return cast(RowBatch, read(rows))
+
+        return read_checked if key_format.is_binary else read
 
     node = SourceNode(
         "stream",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
-from decimal import Decimal
+from decimal import Context, Decimal, getcontext, localcontext
 from functools import reduce as fold
 from typing import Any
 from uuid import UUID
@@ -17,12 +17,13 @@ from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.expressions import Selector, col
 from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, fold_groups
-from streamlog.streams.rows.number_column import NumberColumn
+from streamlog.streams.rows.number_column import ComparedColumn, NumberColumn
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 from streamlog.values.identity import identity
+from streamlog.values.numbers import EXACT
 
 
 def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
@@ -36,10 +37,27 @@ def _same_types(first: Value, other: Value) -> tuple[Value, Value]:
 
 def _plus(first: Value, other: Value) -> Value:
     try:
-        return first + other
+        total = first + other
     except TypeError:
         first, other = _same_types(first, other)
-        return first + other
+        total = first + other
+    return EXACT.add(first, other) if type(total) is Decimal else total
+
+
+def _minus(first: Value, other: Value) -> Value:
+    first, other = _same_types(first, other)
+    result = first - other
+    return EXACT.subtract(first, other) if type(result) is Decimal else result
+
+
+def _total(values: list[Value]) -> Value:
+    total: Value = sum(values)
+    return fold(EXACT.add, values, Decimal(0)) if type(total) is Decimal else total
+
+
+def _totals(groups: list[int], count: int, column: Sequence[Value]) -> list[Value]:
+    with localcontext(EXACT):
+        return fold_groups(SUM, groups, count, column)
 
 
 class _Count(Aggregate):
@@ -54,7 +72,7 @@ class _Count(Aggregate):
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
-            return fold_groups(SUM, groups, count, partials)
+            return _totals(groups, count, partials)
         except TypeError:  # `join` converts Decimals from earlier releases
             return super().combine_all(groups, count, partials)
 
@@ -62,10 +80,11 @@ class _Count(Aggregate):
         if states.count(None) == len(states):  # a new window
             return partials
         try:
-            return [
-                old if new is None else new if old is None else old + new
-                for old, new in zip(states, partials, strict=True)
-            ]
+            with localcontext(EXACT):
+                return [
+                    old if new is None else new if old is None else old + new
+                    for old, new in zip(states, partials, strict=True)
+                ]
         except TypeError:  # `join` converts Decimals from earlier releases
             return super().join_all(states, partials)
 
@@ -73,8 +92,7 @@ class _Count(Aggregate):
         return partial if state is None else _plus(state, partial)
 
     def remove(self, state: AggregateState, partial: Partial) -> AggregateState:
-        state, partial = _same_types(state or 0, partial)
-        return state - partial
+        return _minus(state or 0, partial)
 
 
 class _Sum(_Count):
@@ -82,22 +100,24 @@ class _Sum(_Count):
     column = NumberColumn
 
     def gather(self, values: list[Value]) -> Partial:
-        return sum(values)
+        return _total(values)
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        return fold_groups(SUM, groups, count, column)
+        return _totals(groups, count, column)
 
     def add_to(self, partials: Partials, keys: Sequence[Any], column: Sequence[Value]) -> None:
         get = partials.get
-        for key, value in zip(keys, column, strict=True):
-            if value is not None:
-                partials[key] = get(key, 0) + value
+        with localcontext(EXACT):
+            for key, value in zip(keys, column, strict=True):
+                if value is not None:
+                    partials[key] = get(key, 0) + value
 
 
 class _Min(Aggregate):
     name = "min_"
     holds = 1
     commutes = True
+    column = ComparedColumn
     operation = MIN
     choose: Callable[..., Value] = staticmethod(min)
     """The function that selects the value to keep."""
@@ -124,6 +144,8 @@ class _Min(Aggregate):
         try:
             return partial if state is None else self.choose(state, partial)
         except TypeError:
+            if type(state) is str and type(partial) in (int, float):  # a CSV cell from an earlier release
+                state = msgspec.convert(state, float, strict=False)
             return self.choose(*_same_types(state, partial))
 
 
@@ -139,10 +161,10 @@ class _Average(Aggregate):
     column = NumberColumn
 
     def gather(self, values: list[Value]) -> list[Any]:
-        return [sum(values), len(values)]
+        return [_total(values), len(values)]
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        sums, counts = fold_groups(SUM, groups, count, column), fold_groups(COUNT, groups, count, column)
+        sums, counts = _totals(groups, count, column), fold_groups(COUNT, groups, count, column)
         return [None if size is None else [total, size] for total, size in zip(sums, counts, strict=True)]
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
@@ -150,11 +172,16 @@ class _Average(Aggregate):
 
     def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
         state = state or [0, 0]
-        total, removed = _same_types(state[0], partial[0])
-        return [total - removed, state[1] - partial[1]]
+        return [_minus(state[0], partial[0]), state[1] - partial[1]]
 
     def result(self, state: list[Any]) -> Value:
         total = Decimal(state[0]) if type(state[0]) is str else state[0]  # see `_same_types`
+        if (
+            state[1]
+            and type(total) is Decimal
+            and (digits := len(total.as_tuple().digits)) > getcontext().prec
+        ):
+            return Context(prec=digits + len(str(state[1]))).divide(total, state[1])
         return total / state[1] if state[1] else None
 
 

@@ -36,10 +36,10 @@ from streamlog.streams.rows.topology import (
 from streamlog.streams.rows.typedefs import AnyTable, Value
 from streamlog.streams.steps.evaluation import all_computed
 from streamlog.streams.steps.joins.as_of import AsOf
+from streamlog.streams.steps.joins.join_keys import KeyEncoder, guard
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_joiner
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.tasks.task import OutputRecords
-from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -78,7 +78,7 @@ def join_foreign(
     subscribe = Node(
         "subscribe",
         [left.node],
-        lambda task: SubscriptionSender(task, subscribe, foreign_key, not SIDES[word][1]),
+        lambda task: SubscriptionSender(task, subscribe, foreign_key, not SIDES[word][1], right.key_format),
         detail=foreign_key,
         asks=[VALUES, OLDS, EACH],
         store=spec("versions"),
@@ -96,6 +96,7 @@ def join_foreign(
         meets=True,
         arguments=described(value=output_format),
     )
+    guard(match, program, [program.key_format(None), right.key_format], right.windows is not None)
     responses = _repartition(program.add(match), f"{name}-back", result_format)
     resolve = Node(
         "resolve",
@@ -119,10 +120,12 @@ class SubscriptionSender:
     It stores the version of each left row, and emits (key, version, left value, whether to respond).
     """
 
-    def __init__(self, task: Task, node: Node, foreign_key: ColumnFunction, is_left_join: bool) -> None:
+    def __init__(
+        self, task: Task, node: Node, foreign_key: ColumnFunction, is_left_join: bool, format: Format
+    ) -> None:
         assert node.store is not None
         self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join
-        self._versions = task.store(node.store)
+        self._versions, self._encode_key = task.store(node.store), KeyEncoder(format)
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         output: Output = []
@@ -153,7 +156,7 @@ class SubscriptionSender:
             (results,), remaining = all_computed(self._task, [self._foreign_key], present, self._node)
             valid: list[Any] = remaining.keys
             for index, result in zip(valid, results, strict=True):
-                found[index] = None if result is None else written_key(result)
+                found[index] = self._encode_key(result)
         return found
 
 

@@ -21,6 +21,7 @@ from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
+from streamlog.streams.steps.joins.join_keys import KeyEncoder, SpellingCheck, in_format, stored_keys
 from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store import Store
@@ -41,6 +42,7 @@ class GlobalTable:
     def __init__(self, program: Program, spec: StoreSpec) -> None:
         assert spec.source_topic is not None
         self.program, self.spec, self.topic = program, spec, spec.source_topic
+        spec.key_format.compare()
 
     def __repr__(self) -> str:
         return f"<GlobalTable {self.topic!r}>"
@@ -52,6 +54,7 @@ class GlobalTables:
     def __init__(self, cluster: Cluster, tables: list[GlobalTable], faults: Faults) -> None:
         self._faults = faults
         self.stores = {table.topic: Store(table.spec.name, table.spec.format) for table in tables}
+        self._key_formats = {table.topic: table.spec.key_format for table in tables}
         self._reader: Consumer | None = None
         if tables:
             self._reader = cluster.consumer(isolation_level="read_committed", enable_auto_commit=False)
@@ -89,6 +92,7 @@ class GlobalTables:
                 self._apply(columns)
 
     def _apply(self, columns: Columns) -> None:
+        self._key_formats[columns.topic].check_keys(columns.keys or [], columns.headers)
         judge = partial(self._judge, TopicPartition(columns.topic, columns.partition))
         self._faults.drop(take_rows(self._faults.application, self.stores[columns.topic], columns, judge))
 
@@ -121,10 +125,14 @@ def join_global(
     needs_table = SIDES[word][1]
     chosen = None if key is None else ColumnFunction(key, "key")
     program = stream.program
+    if chosen is None:
+        stream = in_format(stream, table.spec.key_format)
     format = None if value is None else program.format(value, "value")
 
     def open(task: Task) -> Operate:
-        entries = task.globals[table.topic].entries
+        store, key_format = task.globals[table.topic], table.spec.key_format
+        entries, encode = store.entries, KeyEncoder(key_format)
+        check = SpellingCheck(node, [key_format, stream.key_format])
 
         def operate(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):
@@ -133,7 +141,11 @@ def join_global(
             keys: list[Any] = rows.keys
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)
-                keys = written_keys(results)
+                keys = list(map(encode, results)) if key_format.is_binary else written_keys(results)
+            if not check.is_done:
+                check.add(0, keys)
+                check.add(1, stored_keys(store))
+                check.check()
             others = entries.values_of(keys)
             if needs_table and has_none(others):
                 rows = rows.where([other is not None for other in others])

@@ -1,0 +1,170 @@
+"""Make the keys of a join's two sides comparable. Joins compare bytes, and are partitioned by them.
+
+    declared formats     what happens
+    the same             nothing
+    different            one side is converted to the format of the other, and is then repartitioned
+    bytes or a `Serde`   nothing, because the spelling is unknown
+
+In every case, the first keys of both sides are checked for spellings that can never be equal.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry
+from streamlog.streams.rows.topology import ALL, Node, Operate
+from streamlog.streams.rows.typedefs import StreamOrTable, Value
+from streamlog.values.keys import spelling_of, written_key
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
+    from streamlog.streams.tasks.task import Task
+
+T = TypeVar("T", bound=StreamOrTable)
+SAMPLE_KEYS: Final = 100
+_UNFIT: Final = (SerializationError, DeserializationError, TypeError, ValueError, OverflowError)
+
+
+class KeyEncoder:
+    """Encodes values as the keys of a format. A value that it has no key for keeps its plain form."""
+
+    def __init__(self, format: Format) -> None:
+        self._format = format
+        self._encode: Callable[[Value], bytes | None] | None = None
+
+    def strictly(self, value: Value) -> bytes | None:
+        """Encode a value, or raise if the format has no key for it."""
+        if self._encode is None:
+            self._encode = self._format.key_encoder()
+        return self._encode(value)
+
+    def __call__(self, value: Value) -> bytes | None:
+        if value is None or isinstance(value, bytes):
+            return value
+        try:
+            return self.strictly(value)
+        except _UNFIT:
+            return written_key(value)
+
+
+def _encoding(format: Format) -> str | None:
+    if format.is_binary:
+        return "registered" if uses_registry(format) else format.name
+    is_plain = isinstance(format, ComputedKeys) or format.name == "str" or format.name.startswith("json")
+    return "plain" if is_plain else None
+
+
+def aligned(left: Any, right: Any) -> tuple[Any, Any]:
+    """Return two streams or tables with keys in the same format."""
+    left.key_format.compare()
+    right.key_format.compare()
+    encodings = _encoding(left.key_format), _encoding(right.key_format)
+    if any(getattr(side, "windows", None) for side in (left, right)):
+        return left, right
+    if set(encodings) == {"plain", "msgpack"} and left.key_format.name != right.key_format.name:
+        converts_left = encodings[0] == "msgpack"  # the plain form does not tell 7 from "7"
+    else:
+        converts_left = left.kind == "stream" and (right.kind == "table" or left.is_moved)
+    if converts_left:
+        return in_format(left, right.key_format), right
+    return left, in_format(right, left.key_format)
+
+
+def in_format(side: Any, format: Format) -> Any:
+    """Return a stream or table with its keys in another format. Keys that do not fit it are left as they are."""
+    encodings = {_encoding(side.key_format), _encoding(format)}
+    if None in encodings or len(encodings) == 1 or side.program.is_query:
+        return side
+
+    def open(task: Task) -> Operate:
+        convert = key_converter(side.key_format, KeyEncoder(format).strictly)
+
+        def converted(key: bytes | None) -> bytes | None:
+            try:
+                return key and convert(key)
+            except _UNFIT:
+                return key
+
+        return lambda rows: rows.with_keys(list(map(converted, side.key_format.decodable(rows))))
+
+    program = side.program
+    node = program.add(Node("convert_keys", [side.node], open, passes=ALL, is_by_row=True))
+    stream = program.stream(node, format, side.value_format, is_moved=True)
+    return stream if side.kind == "stream" else stream.to_table()
+
+
+class SpellingCheck:
+    """Raises ConfigError if the keys of two sides have only spellings that can never be equal."""
+
+    def __init__(self, step: Node, formats: Iterable[Format]) -> None:
+        self._step, self._has_ids = step, all(map(uses_registry, formats))
+        self._examples: tuple[dict[str, bytes], dict[str, bytes]] = {}, {}
+        self.is_done = False
+        """Whether the sides have had a spelling in common."""
+
+    def add(self, side: int, keys: Iterable[bytes | None]) -> None:
+        """Sample keys of the left (0) or right (1) side."""
+        for key in islice(filter(None, keys), SAMPLE_KEYS):
+            spelling = spelling_of(key)
+            if self._has_ids and spelling == "binary" and len(key) > 5:
+                spelling = f"data with the schema id {int.from_bytes(key[1:5], 'big')}"
+            self._examples[side].setdefault(spelling or "", key)
+
+    def check(self) -> None:
+        """Compare the samples."""
+        left, right = self._examples
+        self.is_done = "" in left or "" in right or not left.keys().isdisjoint(right)
+        if left and right and not self.is_done:
+            found = [
+                f"{name}, such as {key!r:.80}"
+                for side in self._examples
+                for name, key in islice(side.items(), 1)
+            ]
+            raise ConfigError(
+                f"{self._step!r} can never match: the left keys are {found[0]}, and the right keys are {found[1]}. "
+                "Declare the format of each topic's keys with key=, or use rekey(...) to compute the same key "
+                "on both sides, as in rekey(lambda order: str(order['customer']))",
+                option="key",
+                value=found[0],
+                allowed="keys that are written in the same way",
+            )
+
+
+def stored_keys(store: Any) -> list[bytes | None]:
+    """Return some of the keys in the store of a table."""
+    return next(iter(store.entries.parts(SAMPLE_KEYS)), ([], []))[0] if hasattr(store, "entries") else []
+
+
+def guarded(result: T, *sides: StreamOrTable) -> T:
+    """Apply `guard` to the result of a join by key."""
+    has_windows = any(getattr(side, "windows", None) for side in sides)
+    guard(result.node, result.program, [side.key_format for side in sides], has_windows)
+    return result
+
+
+def guard(node: Node, program: Program, formats: list[Format], has_windows: bool) -> None:
+    """Add a `SpellingCheck` to the node of a join, whose parents are the two sides."""
+    if program.is_query or has_windows:
+        return
+    open_join = node.open
+
+    def open(task: Task) -> Operate:
+        join, check = open_join(task), SpellingCheck(node, formats)
+        stores = [parent.store if parent.is_table else None for parent in node.parents]
+
+        def operate(*inputs: RowBatch | None) -> Any:
+            if not check.is_done:
+                for side, (rows, spec) in enumerate(zip(inputs, stores, strict=True)):
+                    check.add(side, rows.keys if rows else ())
+                    check.add(side, () if spec is None else stored_keys(task.store(spec)))
+                check.check()
+            return join(*inputs)
+
+        return operate
+
+    node.open = open
