@@ -67,9 +67,9 @@ def test_decimals(check, precision, scale):
     )
     for token in [*TOKENS, *numbers, *(b'"%b"' % one for one in numbers)]:
         check([b'{"a":%b}' % token], a=type)
-    assert check(
-        [b'{"a":0.125,"b":1.5}', None, b'{"a":null,"b":2}', b'{"a":"-0","b":null}'], a=type, b=DOUBLE
-    )
+    exact = b'{"a":%b,"b":1.5}' % (b"0.5" if scale else b"5")
+    assert check([exact, None, b'{"a":null,"b":2}', b'{"a":"-0","b":null}'], a=type, b=DOUBLE)
+    assert check([b'{"a":0.125}'], a=type) == (scale >= 3)  # only the plain path reports rounding
 
 
 def test_missing_and_repeated_fields(check):
