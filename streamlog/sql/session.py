@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -44,6 +45,7 @@ class Sql:
         self._context = Context(cluster)
         self._prepared = PreparedQueries(self._context)
         self._scripts = Scripts(self._context, self._rows)
+        self._process = os.getpid()
 
     def __call__(
         self, text: str, *parameters: Any, read_only: bool = False, cancellation: Cancellation | None = None
@@ -65,6 +67,9 @@ class Sql:
             ReadOnlyError: `read_only` is true, and a statement would change something.
             QueryCancelledError: The statement was cancelled.
         """
+        if self._process != os.getpid() and (own := self._context.cluster.sql) is not self:
+            # The queries that this object has started run only in the parent.
+            return own(text, *parameters, read_only=read_only, cancellation=cancellation)
         execute = partial(self._execute, text, tuple(map(in_utc, parameters)), read_only)
         if cancellation is None:
             return execute()

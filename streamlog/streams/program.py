@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 from streamlog.backends.connecting import connect
@@ -55,6 +56,9 @@ class Program:
     If `cluster` is None, a private in-memory cluster is opened on first use. A process can have only a
     limited number of clusters open, and an application that `TopologyDriver` runs never needs its own.
     """
+
+    process_id = 0
+    """The process that created `engine`."""
 
     def __init__(
         self,
@@ -265,6 +269,7 @@ class Program:
         claim(self, cluster)
         self.last_engine = None  # a new engine deletes the files of the previous one's stores
         try:
+            self.process_id = os.getpid()
             engine = self.engine = Engine(self, cluster)
         except BaseException:
             give_back(self, cluster)

@@ -126,3 +126,34 @@ def test_fork_that_runs_only_the_hooks_of_the_child(tmp_path):
     fork = "lambda: ctypes.PyDLL(None).fork() or (ctypes.pythonapi.PyOS_AfterFork_Child(), 0)[1]"
     program = PROGRAM.replace("ctypes.PyDLL(None).fork", fork)
     subprocess.run([sys.executable, "-c", program, tmp_path, "shared"], check=True, timeout=240)
+
+
+RESULTS = """
+import multiprocessing, sys, pytest, streamlog
+def fill():
+    with cluster.producer() as producer:
+        for partition in range(2):
+            producer.send("t", b'{"a": 1}', partition=partition)
+def work():
+    fill()
+    assert sql("SELECT n FROM totals")[0].n == 4
+    with pytest.raises(streamlog.errors.StoreForkedError):
+        app.store("n").get("1")
+with streamlog.open(sys.argv[1], shared=True) as cluster:
+    cluster.create_topic("t", partitions=2)
+    fill()
+    sql, app = cluster.sql, streamlog.Streams(cluster, "counts")
+    sql("CREATE STREAM s (a INT) WITH (kafka_topic='t', value_format='json')")
+    sql("CREATE TABLE totals AS SELECT a, COUNT(*) n FROM s GROUP BY a")
+    assert sql("SELECT n FROM totals")[0].n == 2
+    app.stream("t", value="json").group_by(streamlog.col.a).count("n")
+    with app:
+        child = multiprocessing.get_context("fork").Process(target=work, daemon=True)
+        child.start()
+        child.join(120)
+sys.exit(child.exitcode != 0)
+"""
+
+
+def test_child_gets_no_results_from_before_the_fork(tmp_path):
+    subprocess.run([sys.executable, "-c", RESULTS, tmp_path], check=True, timeout=240)

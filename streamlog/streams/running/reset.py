@@ -10,6 +10,7 @@ they follow. It checks first that the input is complete, and replaces the old ch
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
@@ -142,6 +143,7 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
         again.on_error, again.dead_letters = "skip", None
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
     with _without_peeks(part):
+        again.process_id = os.getpid()
         again.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
         run(again, stop_at_end=True)
     if engine.stopping:

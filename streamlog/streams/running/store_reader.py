@@ -11,10 +11,11 @@ Invariant: a read never waits for the engine's thread, which may be waiting for 
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
-from streamlog.errors import IllegalStateError
+from streamlog.errors import IllegalStateError, StoreForkedError
 from streamlog.streams.running.replicas import Replicas
 
 if TYPE_CHECKING:
@@ -67,6 +68,11 @@ class StoreReader:
         the engine's tasks in the meantime, because their stores may have been cleared.
         """
         program = self._program
+        if program.engine is not None and program.process_id != os.getpid():
+            raise StoreForkedError(
+                f"application {program.name!r} was started before this process was forked, so its stores no "
+                "longer change here; create and start it after the fork"
+            )
         while True:
             if program.failure is not None:
                 raise self._failed(program.failure) from program.failure
