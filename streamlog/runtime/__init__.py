@@ -269,7 +269,10 @@ class ThreadTask:
         finally:
             if self._has_run:
                 self._end.set()  # wake the next thread that is joining
-                self._thread.join()  # takes only microseconds
+                # A greenlet leaves no thread to wait for. Its `join` would never return if a real thread, from
+                # before gevent's patches, had started it and ended.
+                if not greenlets.are_threads():
+                    self._thread.join()  # takes only microseconds
 
 
 class SystemRandom:
