@@ -15,16 +15,16 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
 from datetime import date, timedelta
 from decimal import Decimal, localcontext
+from math import inf
 from typing import Any, Final
 
 import msgspec
 
-from streamlog.client.cancellation import check_cancelled
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.sort import keys_of, ordered
-from streamlog.sql.functions.accumulators import WithNulls
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
+from streamlog.sql.functions.moving_frames import frame_results
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
 from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
@@ -193,10 +193,10 @@ def _ranges(
 
 
 def _position(value: SqlValue) -> Any:
-    """Return a number unchanged, and a date or timestamp as milliseconds."""
+    """Return a number unchanged, and a date or timestamp as milliseconds. NaN sorts last."""
     if isinstance(value, (date, str)):
         return (to_timestamp(value) - EPOCH) / timedelta(milliseconds=1)
-    return value
+    return value if value == value else inf
 
 
 def _type_of_column(column: Column) -> SqlType:
@@ -225,20 +225,7 @@ def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
     given = [constant[0] for constant in constants]
     about = about.for_call([_type_of_column(column) for column in columns], given)
     aggregate = about.make(col if columns else None, *given)
-    keeps_nulls = isinstance(aggregate, WithNulls)
     values: list[Any] = columns[0] if columns else [1] * len(part)
     if len(columns) > 1:
         values = [None if None in row else row for row in zip(*columns, strict=True)]
-    results: list[Any] = []
-    state, before = None, (0, 0)
-    for frame in frames:
-        if frame != before:
-            check_cancelled()
-            grows = frame[0] == before[0] and frame[1] > before[1]
-            added = values[before[1] if grows else frame[0] : frame[1]]
-            added = added if keeps_nulls else [value for value in added if value is not None]
-            state = state if grows else None
-            state = aggregate.join(state, aggregate.gather(added)) if added else state
-            before = frame
-        results.append(about.of_nothing if state is None else aggregate.result(state))
-    return results
+    return frame_results(aggregate, values, frames, about.of_nothing)

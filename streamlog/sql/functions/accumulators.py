@@ -253,10 +253,10 @@ class OfDistinct(Distinct):
     def __init__(self, argument: Selector, of: Aggregate) -> None:
         super().__init__(argument)
         self.name = f"{of.name} of distinct"
-        self._of = of
+        self.of = of
 
     def result(self, state: list[SqlValue]) -> SqlValue:
-        return self._of.result(self._of.join(None, self._of.gather(state)))
+        return self.of.result(self.of.join(None, self.of.gather(state)))
 
 
 class Histogram(Aggregate):
@@ -385,12 +385,13 @@ class Percentile(Aggregate):
         return partial if state is None else state + partial
 
     def with_members(self, is_table: bool) -> Aggregate:
-        return OfSorted(self, self._of_sorted) if is_table else self
+        return OfSorted(self, self.of_sorted) if is_table else self
 
     def result(self, state: list[SqlValue]) -> SqlValue:
-        return self._of_sorted(_sorted(state))
+        return self.of_sorted(_sorted(state))
 
-    def _of_sorted(self, values: list[SqlValue] | SortedValues) -> SqlValue:
+    def of_sorted(self, values: Any) -> SqlValue:
+        """Return the percentile of sorted values, which need only support `len` and indexing."""
         if self._is_discrete:
             return values[max(0, math.ceil(self._part * len(values)) - 1)]
         place = self._part * (len(values) - 1)

@@ -62,12 +62,18 @@ def written_out(column: Column) -> list[bytes | None]:
     return written_keys([unified(value) for value in storable(column)])
 
 
+def comparable(values: list[SqlValue]) -> list[Any]:
+    """Return a hashable key for each value that is equal for equal values. It can be `values` itself."""
+    kinds = kinds_of(values)
+    return written_out(values) if are_several(kinds) or not kinds.isdisjoint((list, dict)) else values
+
+
 def unique(values: list[SqlValue]) -> list[SqlValue]:
     """Return the distinct values, in order of first occurrence."""
-    kinds = kinds_of(values)
-    if not are_several(kinds) and kinds.isdisjoint((list, dict)):
+    keys = comparable(values)
+    if keys is values:
         return list(dict.fromkeys(values))
     found: dict[bytes | None, Any] = {}
-    for value, written in zip(values, written_out(values), strict=True):
+    for value, written in zip(values, keys, strict=True):
         found.setdefault(written, value)
     return list(found.values())
