@@ -7,9 +7,10 @@ No statistics are needed to find the smaller side: both are read alternately unt
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from datetime import date
 from decimal import Decimal
+from functools import partial
 from itertools import compress, repeat
 from operator import itemgetter
 from typing import Any, Final
@@ -21,7 +22,9 @@ from streamlog.sql import provenance
 from streamlog.sql.columns.sort import GroupKeys, representatives
 from streamlog.sql.functions.identity import are_several
 from streamlog.sql.functions.timestamps import to_timestamp
-from streamlog.sql.typedefs import Block, Column
+from streamlog.sql.pull.range_bounds import Bound
+from streamlog.sql.pull.range_index import Evaluate, RangeIndex
+from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.batch import has_none
 
 SMALL_ROWS: Final = 100_000
@@ -49,10 +52,20 @@ class ResidualCondition(msgspec.Struct):
     mask: Callable[[Block, int], Sequence[bool | None]]
 
 
+class JoinRanges(msgspec.Struct):
+    """The inequalities that the pairs satisfy, and the function that evaluates their operands."""
+
+    bounds: Sequence[Bound]
+    names: Sequence[str]
+    """The columns of the operands."""
+    evaluate: Evaluate
+
+
 def hash_join(
     left: HashJoinInput,
     right: HashJoinInput,
     residual: ResidualCondition | None,
+    ranges: JoinRanges,
     names: Sequence[str],
     keeps_order: bool,
 ) -> Blocks:
@@ -64,12 +77,16 @@ def hash_join(
         total += count
         for name, column in columns.items():
             column.extend(block[name])
-    index = _Index([list(key) for key in held.keys(dict(columns), total)], total)
+    index = KeyIndex([list(key) for key in held.keys(dict(columns), total)], total)
+    bounds = [bound if held is left else bound.mirrored() for bound in ranges.bounds]
+    operands: Block = {name: column[:] for name, column in columns.items() if name in ranges.names}
+    by_range = RangeIndex(bounds, ranges.evaluate, operands, total) if bounds else None
     for column in columns.values():
         column.append(None)  # The partner of unmatched rows, at position `total`.
     matched: set[int] = set()
     for count, block in streamed.blocks:
-        for span, rows, partners in index.pairs(streamed.keys(block, count), count):
+        narrow = iter if by_range is None else partial(by_range.narrowed, block=block)
+        for span, rows, partners in index.pairs(streamed.keys(block, count), count, narrow):
             check_cancelled()
             if residual is not None and rows:
                 mask = residual.mask(_joined(residual.names, block, rows, columns, partners), len(rows))
@@ -110,7 +127,7 @@ def _resumed(buffer: deque[tuple[int, Block]], rest: Blocks) -> Blocks:
     yield from rest
 
 
-class _Index:
+class KeyIndex:
     """The positions of the held rows by join key.
 
     The types on both sides determine how keys are compared, and they can differ between blocks of an undeclared
@@ -121,21 +138,37 @@ class _Index:
         self._columns, self._count = columns, count
         self._types = [set(map(type, representatives(column))) for column in columns]
         self._tables: dict[tuple[str, ...], tuple[dict[Any, Any], bool]] = {}
+        self._conversions: dict[tuple[type, ...], tuple[str, ...]] = {}
+
+    def rows_of(self, key: Sequence[SqlValue]) -> Sequence[int]:
+        """Return the positions of the rows that have a key, given as one value for each column."""
+        kinds = tuple(map(type, key))
+        conversions = self._conversions.get(kinds)
+        if conversions is None:
+            pairs = zip(self._types, kinds, strict=True)
+            conversions = self._conversions[kinds] = tuple(_conversion({*own, kind}) for own, kind in pairs)
+        table, is_unique = self._table(conversions)
+        if any(conversions):
+            found = table.get(_keys([[value] for value in key], 1, conversions)[0])
+        else:
+            found = table.get(key[0] if len(key) == 1 else key)
+        return () if found is None else (found,) if is_unique else found
 
     def pairs(
-        self, columns: Sequence[Column], count: int
+        self, columns: Sequence[Column], count: int, narrow: Callable[[list[Any]], Iterable[list[int] | None]]
     ) -> Iterator[tuple[range, Sequence[int], Sequence[int]]]:
-        """Match a block's key columns. Yield ranges of its rows, with the rows and held positions of their pairs."""
+        """Match a block's key columns. Yield ranges of its rows, with the rows and held positions of their pairs.
+
+        If keys have several held rows, `narrow` takes the list of each row and can omit some from it.
+        """
         conversions = tuple(
             _conversion(types | set(map(type, representatives(column))))
             for types, column in zip(self._types, columns, strict=True)
         )
-        if conversions not in self._tables:
-            self._tables[conversions] = self._table(conversions)
-        table, is_unique = self._tables[conversions]
+        table, is_unique = self._table(conversions)
         found: list[Any] = list(map(table.get, _keys(columns, count, conversions)))
         if not is_unique:
-            yield from _expanded(found)
+            yield from _expanded(narrow(found), count)
         elif has_none(found):
             mask = [match is not None for match in found]
             yield range(count), list(compress(range(count), mask)), list(compress(found, mask))
@@ -143,6 +176,11 @@ class _Index:
             yield range(count), range(count), found
 
     def _table(self, conversions: tuple[str, ...]) -> tuple[dict[Any, Any], bool]:
+        if conversions not in self._tables:
+            self._tables[conversions] = self._built(conversions)
+        return self._tables[conversions]
+
+    def _built(self, conversions: tuple[str, ...]) -> tuple[dict[Any, Any], bool]:
         """Return a table of the position of each key and True, or of lists of positions and False."""
         keys = _keys(self._columns, self._count, conversions)
         is_single = len(self._columns) == 1
@@ -178,7 +216,7 @@ def _keys(columns: Sequence[Column], count: int, conversions: Sequence[str]) -> 
     return list(zip(*converted, strict=True)) if converted else [()] * count
 
 
-def _expanded(found: Sequence[list[int] | None]) -> Iterator[tuple[range, list[int], list[int]]]:
+def _expanded(found: Iterable[list[int] | None], count: int) -> Iterator[tuple[range, list[int], list[int]]]:
     """Convert each row's list of held positions to pairs, in chunks of about `PAIRS_MAX`."""
     first = 0
     rows: list[int] = []
@@ -190,7 +228,7 @@ def _expanded(found: Sequence[list[int] | None]) -> Iterator[tuple[range, list[i
             if len(rows) >= PAIRS_MAX:
                 yield range(first, row + 1), rows, partners
                 first, rows, partners = row + 1, [], []
-    yield range(first, len(found)), rows, partners
+    yield range(first, count), rows, partners
 
 
 def _with_unmatched(

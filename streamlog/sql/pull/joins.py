@@ -2,9 +2,9 @@
 
     first source --ON--> second source --ON--> third source ...
 
-Equality conditions are evaluated as a hash join, and the rest of the ON clause is evaluated for each matching
-pair. Without an equality condition, it is evaluated for every pair of rows. WHERE conditions on a single source are
-also applied before the join, so that fewer rows are held.
+Equality conditions are evaluated as a hash join, inequalities select among the rows of a key, and the rest of the ON
+clause is evaluated for each remaining pair. WHERE conditions on a single source are also applied before the join, so
+that fewer rows are held.
 """
 
 from __future__ import annotations
@@ -23,7 +23,8 @@ from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.functions.types import MOMENTS, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import conditions_of
-from streamlog.sql.pull.hash_join import Blocks, HashJoinInput, ResidualCondition, hash_join
+from streamlog.sql.pull.hash_join import Blocks, HashJoinInput, JoinRanges, ResidualCondition, hash_join
+from streamlog.sql.pull.range_bounds import Bound, bounds_of
 from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
 
 
@@ -42,6 +43,7 @@ class _Condition(msgspec.Struct):
     right: list[syntax.Expression]
     """The right-hand expressions. Each must equal the expression at the same index in `left`."""
     rest: syntax.Expression | None
+    bounds: Sequence[Bound] = ()
 
 
 class JoinedRows:
@@ -101,9 +103,14 @@ class JoinedRows:
         hidden = set()
         for number, join in enumerate(self._joins, 1):
             side = number - 1 if join.kind == "RIGHT" else number
-            hidden |= {f"{side}.{name}".upper() for name in join.using if join.kind != "FULL"}
+            for name in join.using if join.kind != "FULL" else ():
+                own = self._sides[side].table.columns
+                spellings = (
+                    [name] if name in own else [other for other in own if other.upper() == name.upper()]
+                )
+                hidden |= {f"{side}.{spelling}" for spelling in spellings}
         names = [f"{number}.{name}" for number, side in enumerate(self._sides) for name in side.table.shown]
-        return [name for name in names if name.upper() not in hidden]
+        return [name for name in names if name not in hidden]
 
     def _names_up_to(self, last: int) -> dict[str, Named]:
         return {name: named for name, named in self.named.items() if _number_of(name) <= last}
@@ -127,17 +134,21 @@ class JoinedRows:
                 found.right.append(pair[1])
             elif not (isinstance(part, syntax.Literal) and part.value is True):
                 found.rest = part if found.rest is None else syntax.Binary("AND", found.rest, part)
+        implied = []
         for part in self._where if all(join.kind == "INNER" for join in self._joins) else ():
             try:
-                pair = self._pair(number, part)
+                self._of[number].check(part)
             except SqlError:  # The condition refers to a source that is joined later.
                 continue
-            if pair is not None:
+            implied.append(part)
+            if (pair := self._pair(number, part)) is not None:
                 found.left.append(pair[0])
                 found.right.append(pair[1])
         if join.before_ms is not None:
             within = self._within(number, join)
             found.rest = within if found.rest is None else syntax.Binary("AND", found.rest, within)
+        implied += [] if found.rest is None else conditions_of(found.rest)
+        found.bounds = bounds_of(implied, self._of[number], lambda name: _number_of(name) == number)
         return found
 
     def _pair(
@@ -186,8 +197,9 @@ class JoinedRows:
         residual = (
             None if on.rest is None else ResidualCondition(rows.used([on.rest]), partial(rows.mask, on.rest))
         )
+        operands = rows.used([operand for bound in on.bounds for operand in (bound.left, bound.right)])
         needed = dict.fromkeys(
-            [*names, *rows.used([*on.left, *on.right]), *(residual.names if residual else ())]
+            [*names, *operands, *rows.used([*on.left, *on.right]), *(residual.names if residual else ())]
         )
         left = [name for name in needed if _number_of(name) < number]
         right = [name for name in needed if _number_of(name) == number]
@@ -200,6 +212,7 @@ class JoinedRows:
             HashJoinInput(self._joined(number - 1, left), left, left_keys, kind in ("LEFT", "FULL")),
             HashJoinInput(self._side(number, right), right, right_keys, kind in ("RIGHT", "FULL")),
             residual,
+            JoinRanges(on.bounds, operands, rows.compute),
             names,
             self._keeps_order,
         )
