@@ -9,6 +9,7 @@ Version   Changes
           Quotients and some functions have other types or spellings; see `functions.first_version`.
 3         DATE + INTERVAL is a DATE or a TIMESTAMP instead of ANY.
           JSON values that a query does not change keep their bytes.
+4         Columns whose names differ only in case are distinct, and TIMESTAMPDIFF counts complete units.
 """
 
 from __future__ import annotations
@@ -22,17 +23,31 @@ from streamlog.sql.parsing.tree_transforms import changed
 
 FIRST_SEMANTICS: Final = 1
 SECOND_SEMANTICS: Final = 2
-SEMANTICS: Final = 3
+THIRD_SEMANTICS: Final = 3
+SEMANTICS: Final = 4
 """The version for new definitions, and for queries that are not stored."""
 
 
 def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     """Rewrite a stored query so that it computes the types that its state was built with."""
+    if semantics <= THIRD_SEMANTICS:
+        query = changed(query, _as_third_version)
     if semantics <= SECOND_SEMANTICS:
         query = changed(query, _with_untyped_dates)
     if semantics == FIRST_SEMANTICS:
         query = changed(query, _as_first_version)
     return query
+
+
+def _as_third_version(node: syntax.Node) -> syntax.Node | None:
+    marked: syntax.Node
+    if isinstance(node, syntax.Query) and not node.ignores_case:
+        marked = replace(node, ignores_case=True)
+    elif isinstance(node, syntax.Call) and node.name == "TIMESTAMPDIFF" and not node.counts_boundaries:
+        marked = replace(node, counts_boundaries=True)
+    else:
+        return None
+    return changed(marked, _as_third_version)  # type: ignore[no-any-return]
 
 
 def _with_untyped_dates(node: syntax.Node) -> syntax.Node | None:

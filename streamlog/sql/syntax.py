@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Union
+from typing import TYPE_CHECKING, Union
 
 import msgspec
 
 from streamlog.sql.typedefs import SqlValue
+
+if TYPE_CHECKING:
+    from streamlog.sql.functions.types import SqlType
 
 
 class Node(msgspec.Struct, frozen=True, kw_only=True):
@@ -23,6 +26,8 @@ class Literal(Node, frozen=True):
     value: SqlValue
     digits: str = ""
     """A number with a decimal point and no exponent, as written. It is exact, unlike the float in `value`."""
+    type: SqlType | None = None
+    """The type of the subquery that the value came from, if the value does not show it."""
 
 
 class Parameter(Node, frozen=True):
@@ -36,6 +41,8 @@ class Name(Node, frozen=True):
 
     name: str
     source: str | None = None
+    keeps_case: bool = False
+    """Whether there is another column whose name differs only in case, so that the spelling matters."""
 
 
 class Star(Node, frozen=True):
@@ -49,6 +56,8 @@ class Call(Node, frozen=True):
     arguments: tuple[Expression, ...]
     is_first_version: bool = False
     """Whether the node belongs to a query that was stored with the first version of the rules."""
+    counts_boundaries: bool = False
+    """Whether this TIMESTAMPDIFF was stored when it meant DATE_DIFF."""
 
 
 class Unary(Node, frozen=True):
@@ -144,6 +153,10 @@ class Subquery(Node, frozen=True):
     query: Query
 
 
+class Exists(Node, frozen=True):
+    subquery: Subquery
+
+
 class Over(Node, frozen=True):
     """A window function call, which is computed from the rows around each row."""
 
@@ -194,6 +207,7 @@ Expression = Union[  # noqa: UP007 (forward references)
     MakeStruct,
     Lambda,
     Subquery,
+    Exists,
     Over,
 ]
 
@@ -281,6 +295,8 @@ class Query(Node, frozen=True):
     """The default grace period of a continuous query."""
     retention_ms: int | None = None
     """The lifetime of the state of a continuous query that no window or time range limits."""
+    ignores_case: bool = False
+    """Whether the query was stored when names that differ only in case counted as the same."""
 
 
 # -- statements ------------------------------------------------------------------------------------------

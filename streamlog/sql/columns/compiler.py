@@ -143,7 +143,8 @@ class Compiler:
         if node.digits and self.coercion.is_exact:
             number = Decimal(node.digits)
             return CompiledExpression(self.value(number), type_of_decimal(number), False)
-        return CompiledExpression(self.value(node.value), type_of_value(node.value), node.value is None)
+        type = node.type or type_of_value(node.value)
+        return CompiledExpression(self.value(node.value), type, node.value is None)
 
     def parameter(self, node: syntax.Parameter) -> CompiledExpression:
         if node.number >= len(self.scope.parameters):
@@ -417,6 +418,7 @@ class Compiler:
     def field(self, node: syntax.Field) -> CompiledExpression:
         operand = self.compile(node.operand)
         types = {name.upper(): (name, type) for name, type in operand.type.fields}
+        types |= {name.upper(): (name, type) for name, type in operand.type.fields if name == node.name}
         if types and node.name.upper() not in types:
             names = ", ".join(name for name, _ in types.values())
             raise self.scope.error(node, f"there is no field {node.name!r}; the fields are {names}")
@@ -458,7 +460,8 @@ class Compiler:
         self._calls.append(node)
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
-        found = find_function(node.name, [argument.type for argument in arguments], node.is_first_version)
+        function = "DATE_DIFF" if node.counts_boundaries else node.name
+        found = find_function(function, [argument.type for argument in arguments], node.is_first_version)
         if isinstance(found, str):
             raise self.scope.error(node, found)
         self._check_constants(name, given)
@@ -490,7 +493,7 @@ class Compiler:
             raise self.scope.error(node, found)
         return CompiledExpression("None", found)
 
-    def subquery(self, node: syntax.Subquery) -> CompiledExpression:
+    def subquery(self, node: syntax.Subquery | syntax.Exists) -> CompiledExpression:
         raise self.scope.error(node, "a subquery is not allowed here")
 
     # -- types -------------------------------------------------------------------------------------------
@@ -559,4 +562,5 @@ _PARTS: Final[Mapping[type, Callable[[Compiler, Any], CompiledExpression]]] = {
     syntax.Lambda: Compiler.function,
     syntax.Over: Compiler.over,
     syntax.Subquery: Compiler.subquery,
+    syntax.Exists: Compiler.subquery,
 }

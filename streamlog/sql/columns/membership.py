@@ -1,8 +1,8 @@
-"""Evaluate IN with a hash lookup, so that its cost per row does not grow with the number of values."""
+"""Evaluate IN and correlated subqueries with hash lookups, so that their cost per row is constant."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from datetime import date, datetime, time
 from decimal import Decimal
 from typing import Any, Final
@@ -11,7 +11,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import Compiler
 from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.functions.operators import is_in
-from streamlog.sql.functions.types import BOOLEAN
+from streamlog.sql.functions.types import BOOLEAN, SqlType
 from streamlog.sql.typedefs import SqlValue
 
 _SAME_EQUALITY: Final[dict[type, tuple[type, ...]]] = {
@@ -76,10 +76,22 @@ class InSet(syntax.Node, frozen=True):
     is_not: bool
 
 
+class Lookup(syntax.Node, frozen=True):
+    """A correlated subquery that has been evaluated. `find` takes the outer keys and returns its result."""
+
+    find: Callable[..., SqlValue]
+    keys: tuple[syntax.Expression, ...]
+    returns: SqlType
+    operand: syntax.Expression | None = None
+    """For IN, the value to search for. It is passed before the keys, and `returns` is the type of the members."""
+
+
 class SetCompiler(Compiler):
     """A compiler that uses `InValues` for evaluated subqueries and for lists of integers."""
 
-    def compile(self, expression: syntax.Expression | InSet) -> CompiledExpression:
+    def compile(self, expression: syntax.Expression | InSet | Lookup) -> CompiledExpression:
+        if isinstance(expression, Lookup):
+            return self._correlated(expression)
         if isinstance(expression, InSet):
             at, width = expression.at, expression.width
             examples = tuple(
@@ -95,6 +107,15 @@ class SetCompiler(Compiler):
             if all(type(value) is int for value in values):
                 return self._lookup(expression.operand, InValues(values), expression.is_not)
         return compiled
+
+    def _correlated(self, node: Lookup) -> CompiledExpression:
+        arguments, type = [self.compile(key) for key in node.keys], node.returns
+        if node.operand is not None:
+            member = syntax.Literal(None, type=type, at=node.at, width=node.width)
+            super().compile(syntax.In(node.operand, (member,), False, at=node.at, width=node.width))
+            arguments, type = [self.compile(node.operand), *arguments], BOOLEAN
+        sources = ", ".join(argument.source for argument in arguments)
+        return CompiledExpression(f"{self.value(node.find)}({sources})", type)
 
     def _lookup(self, operand: syntax.Expression, members: InValues, is_not: bool) -> CompiledExpression:
         return CompiledExpression(

@@ -19,7 +19,7 @@ from streamlog.client.rows import Row
 from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql import provenance, syntax
-from streamlog.sql.columns.membership import InSet, SetCompiler
+from streamlog.sql.columns.membership import InSet, Lookup, SetCompiler
 from streamlog.sql.columns.scope import CompiledExpression, Scope, ScopeColumn
 from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, masked
@@ -28,6 +28,7 @@ from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggreg
 from streamlog.sql.functions.registry import is_function, unknown_function
 from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing import unsupported
 from streamlog.sql.parsing.tree_transforms import (
     changed,
     columns_in,
@@ -36,6 +37,7 @@ from streamlog.sql.parsing.tree_transforms import (
     own_parts_of,
     parts_of,
     shape,
+    with_case,
 )
 from streamlog.sql.typedefs import Block, Column, Fingerprint, Parameters, SqlValue
 from streamlog.streams.rows.expressions import col
@@ -49,7 +51,8 @@ WINDOW_COLUMNS: Final = ("windowstart", "windowend")
 
 _PREDICATES: Final = (syntax.Between, syntax.In, syntax.Like, syntax.IsNull, syntax.IsDistinct, InSet)
 _BOOLEAN_OPERATORS: Final = ("AND", "OR", "=", "<>", "<", "<=", ">", ">=")
-_WITHOUT_OVER: Final = {
+_MISPLACED: Final = {
+    **{name: f"{name} is not supported; {instead}" for name, instead in unsupported.FUNCTIONS.items()},
     **{name: f"{name} requires OVER (...)" for name in ("ROW_NUMBER", "RANK", "DENSE_RANK", "LAG", "LEAD")},
     "FIRST_VALUE": "FIRST_VALUE requires OVER (...); as an aggregate, use EARLIEST_BY_OFFSET",
     "LAST_VALUE": "LAST_VALUE requires OVER (...); as an aggregate, use LATEST_BY_OFFSET",
@@ -249,6 +252,8 @@ class ResultColumn(msgspec.Struct):
 
     name: str
     expression: syntax.Expression
+    source: str | None = None
+    """The source of a column that is selected under its own name."""
 
 
 class AggregateCall(msgspec.Struct):
@@ -270,19 +275,21 @@ class Plan:
 
     def __init__(self, text: str, query: syntax.Query, table: QueryInput, parameters: Parameters) -> None:
         """Validate and plan a query, raising `SqlError` if it is invalid."""
-        self.text, self.query = text, query
         source = query.source.alias or query.source.name
         self.rows = ExpressionEvaluator(text, table.columns, parameters, source, table.named)
+        self._case_sensitive = set() if query.ignores_case else self.rows.scope().case_sensitive
+        query = changed(query, self._marked) if self._case_sensitive else query
+        self.text, self.query = text, query
         self._check_functions()
         self.selected = self._selected(query, table)
-        self.names = _unique_names([column.name for column in self.selected])
+        self.names = _unique_names(self.selected, query.ignores_case)
         self._aliases = {
-            name.upper(): column.expression for name, column in zip(self.names, self.selected, strict=True)
+            name: column.expression for name, column in zip(self.names, self.selected, strict=True)
         }
         self._input_names = {name.upper() for _, name in self.rows.named.values()}
         self.groups = self._groups()
         self.order = [
-            self._aliases.get(item.expression.name.upper(), item.expression)
+            self._aliased(item.expression)
             if isinstance(item.expression, syntax.Name) and item.expression.source is None
             else self._resolved(item.expression)
             for item in query.order_by
@@ -298,7 +305,7 @@ class Plan:
         self.is_grouped = (
             bool(self.groups)
             or has_group_window
-            or any(_is_aggregate(part) for result in results for part in parts_of(result))
+            or any(is_aggregate(part) for result in results for part in parts_of(result))
         )
         self.results = self.rows
         for expression in (query.where, *self.groups):
@@ -318,15 +325,30 @@ class Plan:
 
     def _resolved(self, expression: syntax.Expression) -> syntax.Expression:
         """Resolve an alias or ordinal in GROUP BY, HAVING or ORDER BY to its select expression."""
-        if isinstance(expression, syntax.Literal) and type(expression.value) is int:
+        if isinstance(expression, syntax.Literal) and type(expression.value) is int and not expression.type:
             if not 0 < expression.value <= len(self.selected):
                 columns = plural(len(self.selected), "result column")
                 message = f"position {expression.value} is not among the {columns}"
                 raise error_at(self.text, expression.at, expression.width, message)
             return self.selected[expression.value - 1].expression
         if isinstance(expression, syntax.Name) and expression.name.upper() not in self._input_names:
-            return self._aliases.get(expression.name.upper(), expression)
+            return self._aliased(expression)
         return expression
+
+    def _aliased(self, name: syntax.Name) -> syntax.Expression:
+        """Return the select expression with a name, or else the name. An exact spelling takes precedence."""
+        if name.name in self._aliases or (
+            name.keeps_case and any(name.name == own for _, own in self.rows.named.values())
+        ):
+            return self._aliases.get(name.name, name)
+        return next(
+            (found for alias, found in self._aliases.items() if alias.upper() == name.name.upper()), name
+        )
+
+    def _marked(self, node: syntax.Node) -> syntax.Node | None:
+        """Mark the names whose case decides which column they refer to. EXPLODE needs other nodes to be kept."""
+        names = (name for name in columns_in(node) if not name.keeps_case)
+        return with_case(node) if any(name.name.upper() in self._case_sensitive for name in names) else node
 
     def _groups(self) -> list[syntax.Expression]:
         """Return the grouping expressions of GROUP BY, GROUP BY ALL or DISTINCT."""
@@ -334,16 +356,14 @@ class Plan:
         if self.query.is_distinct:
             return selected
         if shape(group_by) == shape((syntax.Name("ALL"),)) and "ALL" not in self._input_names:
-            return [
-                expression for expression in selected if not any(map(_is_aggregate, parts_of(expression)))
-            ]
+            return [expression for expression in selected if not any(map(is_aggregate, parts_of(expression)))]
         return [self._resolved(expression) for expression in group_by]
 
     def _check_functions(self) -> None:
         """Report an unknown or misplaced function before any errors in its arguments."""
         for part in own_parts_of(self.query):
             if isinstance(part, syntax.Call) and part.name not in AGGREGATES and not is_function(part.name):
-                message = _WITHOUT_OVER.get(part.name) or unknown_function(part.name, AGGREGATES)
+                message = _MISPLACED.get(part.name) or unknown_function(part.name, AGGREGATES)
                 raise error_at(self.text, part.at, part.width, message)
             if isinstance(part, syntax.Over):
                 self._reject_windows(*part.arguments, *part.partition_by, *part.order_by)
@@ -365,9 +385,10 @@ class Plan:
                 continue
             name = item.alias or name_of(expression, number)
             is_window = query.window is not None and name.lower() in WINDOW_COLUMNS
+            source = None
             if item.alias is None and isinstance(expression, syntax.Name) and not is_window:
-                name = self.rows.scope().find(expression).name
-            found.append(ResultColumn(name, expression))
+                source, name = self.rows.named[self.rows.used([expression])[0]]
+            found.append(ResultColumn(name, expression, source))
         return found
 
     def _all(self, star: syntax.Star, table: QueryInput) -> list[ResultColumn]:
@@ -377,7 +398,9 @@ class Plan:
             source, name = self.rows.named[column]
             if star.source is None or star.source.upper() == (source or "").upper():
                 of = None if table.named is None else source
-                found.append(ResultColumn(name, syntax.Name(name, of, at=star.at, width=star.width)))
+                keeps_case = name.upper() in self._case_sensitive
+                expression = syntax.Name(name, of, keeps_case, at=star.at, width=star.width)
+                found.append(ResultColumn(name, expression, source))
         if not found:
             raise error_at(self.text, star.at, star.width, f"unknown source {star.source!r}")
         return found
@@ -400,7 +423,7 @@ class Plan:
 
         def change(node: syntax.Node) -> syntax.Node | None:
             known = shape(node)
-            if _is_aggregate(node) and known not in computed:
+            if is_aggregate(node) and known not in computed:
                 computed[known] = name = f"aggregate {len(self.folds)}"
                 self.folds.append(self._folded(node))
                 types[name] = self.folds[-1].type
@@ -474,7 +497,7 @@ class Plan:
 
     def _reject_aggregates(self, expression: syntax.Expression) -> None:
         for part in parts_of(expression):
-            if _is_aggregate(part):
+            if is_aggregate(part):
                 message = f"{part.name} is an aggregate, which is allowed only in SELECT, HAVING and ORDER BY"
                 raise error_at(self.text, part.at, part.width, message)
         self._reject_windows(expression)
@@ -564,22 +587,32 @@ def is_predicate(condition: syntax.Expression) -> bool:
 
 def is_repeatable(condition: syntax.Expression) -> bool:
     """Return whether a condition can be evaluated twice for a row. UDFs, RANDOM and failed casts would reveal it."""
-    return not any(isinstance(part, (syntax.Call, syntax.Cast)) for part in parts_of(condition))
+    return not any(isinstance(part, (syntax.Call, syntax.Cast, Lookup)) for part in parts_of(condition))
 
 
-def _unique_names(names: list[str]) -> list[str]:
-    """Make names unique by appending a numeric suffix to duplicates."""
-    found: list[str] = []
-    taken: set[str] = set()
-    for name in names:
-        number, unique = 1, name
-        while unique.upper() in taken:
+def _unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[str]:
+    """Make names unique by appending a numeric suffix to duplicates.
+
+    Names that differ in case are duplicates only if they come from different sources, as `id` and `ID` in a join.
+    """
+    found: dict[str, None] = {}
+    sources: dict[str, str | None] = {}
+
+    def is_taken(name: str, source: str | None) -> bool:
+        if name in found or name.upper() not in sources:
+            return name in found
+        return ignores_case or (None not in (first := sources[name.upper()], source) and first != source)
+
+    for column in columns:
+        number, unique = 1, column.name
+        while is_taken(unique, column.source):
             number += 1
-            unique = f"{name}_{number}"
-        found.append(unique)
-        taken.add(unique.upper())
-    return found
+            unique = f"{column.name}_{number}"
+        found[unique] = None
+        sources.setdefault(unique.upper(), column.source)
+    return list(found)
 
 
-def _is_aggregate(node: syntax.Node) -> TypeGuard[syntax.Call]:
+def is_aggregate(node: syntax.Node) -> TypeGuard[syntax.Call]:
+    """Return whether a node is a call of an aggregate function."""
     return isinstance(node, syntax.Call) and node.name in AGGREGATES

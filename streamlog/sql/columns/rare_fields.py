@@ -75,14 +75,14 @@ def find_unknown_column(
     name = _name_at(text, query, error)
     if name is None:
         return False
-    is_quoted = any(quote + name + quote in text for quote in '"`')
+    is_quoted = _is_quoted(text, name)
     is_found, unsearched = False, None
     for topic in topics:
         if not topic.is_sample or _has_column(topic, name):
             continue
         if not is_quoted and is_misspelling(name, topic.columns) and _is_absent_from_spot_checks(topic, name):
             unsearched = topic.name
-        elif _find_field(topic, name):
+        elif find_field(topic, name):
             is_found = True
     if unsearched is not None and not is_found:
         message, _, excerpt = str(error).partition("\n")
@@ -132,7 +132,7 @@ def _is_absent_from_spot_checks(topic: TopicSource, name: str) -> bool:
     return not _search(topic, name, spots)
 
 
-def _find_field(topic: TopicSource, name: str) -> bool:
+def find_field(topic: TopicSource, name: str) -> bool:
     """Search all records for a field, add it to the topic's columns, and return whether it was found."""
     return _search(topic, name, dict.fromkeys(_partitions(topic), EVERYTHING))
 
@@ -168,6 +168,19 @@ def _candidates(parts: Iterable[Columns], name: str) -> Iterator[Columns]:
             yield selected(
                 part, [row for row, value in enumerate(values) if value and needle in value.lower()]
             )
+
+
+def find_other_spellings(text: str, topic: TopicSource, query: syntax.Query) -> None:
+    """Search a sampled topic for each quoted name that matches a known field only in another letter case."""
+    names = [part for part in parts_of(query) if isinstance(part, syntax.Name)] if topic.is_sample else []
+    fields = {field.upper() for field in topic.inferred_fields} if names else ()
+    for name in dict.fromkeys(part.name for part in names):
+        if name not in topic.columns and name.upper() in fields and _is_quoted(text, name):
+            find_field(topic, name)
+
+
+def _is_quoted(text: str, name: str) -> bool:
+    return any(quote + name + quote in text for quote in '"`')
 
 
 def find_fractions(topic: TopicSource, query: syntax.Query) -> None:

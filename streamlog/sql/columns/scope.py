@@ -46,17 +46,33 @@ class Scope:
         for source, known in columns:
             self._by_name.setdefault(known.name.upper(), []).append((source, known))
 
+    def _matches(self, name: syntax.Name) -> list[ScopeColumn]:
+        return [
+            known
+            for source, known in self._by_name.get(name.name.upper(), [])
+            if name.source is None or (source or "").upper() == name.source.upper()
+        ]
+
+    @property
+    def case_sensitive(self) -> set[str]:
+        """The names, in upper case, that several columns spell differently."""
+        return {
+            name
+            for name, same in self._by_name.items()
+            if any(known.name != same[0][1].name for _, known in same)
+        }
+
+    def has(self, name: syntax.Name) -> bool:
+        """Return whether a name matches any column."""
+        return bool(self._matches(name))
+
     def find(self, name: syntax.Name) -> ScopeColumn:
         """Resolve a column reference.
 
         Raises:
             SqlError: The column is ambiguous or unknown. The message lists the available columns.
         """
-        found = [
-            known
-            for source, known in self._by_name.get(name.name.upper(), [])
-            if name.source is None or (source or "").upper() == name.source.upper()
-        ]
+        found = self._matches(name)
         if not found and name.source is not None:  # Users often write `address.city` for `address->city`.
             holders = self._by_name.get(name.source.upper())
             if holders and holders[0][1].type.name in ("STRUCT", "MAP", ANY):
@@ -64,7 +80,10 @@ class Scope:
         if len(found) > 1:  # Prefer the name whose case matches exactly.
             found = [known for known in found if known.name == name.name] or found
         if len(found) > 1 and len({known.source for known in found}) > 1:
-            sources = " or ".join(f"{source}.{name.name}" for source, _ in self._by_name[name.name.upper()])
+            same = self._by_name[name.name.upper()]
+            sources = " or ".join(
+                f"{source}.{known.name}" if source else known.name for source, known in same
+            )
             raise self.error(name, f"{name.name} is ambiguous: write {sources}")
         if not found:
             raise self._unknown(name)
@@ -83,7 +102,10 @@ class Scope:
             others = " or ".join(f"{source}.{known.name}" if source else known.name for source, known in same)
             message = f"there is no column {name.name!r} in {name.source}; did you mean {others}?"
             if all(name.source.upper() != (source or "").upper() for source, _ in self.columns):
-                message += f" This SELECT has no source {name.source}, and a subquery cannot use those of an outer query"
+                message += (
+                    f" This SELECT has no source {name.source}. Only the WHERE clause of a subquery in an expression "
+                    "of a pull query can use those of an outer query; otherwise, JOIN the sources"
+                )
         elif self.text[name.at : name.at + 1] == '"':
             message = f"there is no column {name.name!r}; use single quotes for a string"
         elif names and not near and set(names) == set(OF_RECORDS):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from datetime import date
 from decimal import Decimal
 from functools import lru_cache, partial
@@ -154,7 +154,7 @@ class JsonValues(ValueDecoder):
             if some:
                 columns = _fields(values, tuple(some), is_exact, report)
                 if self._is_declared:
-                    _match_in_any_case(values, some, columns, is_exact)
+                    _match_in_any_case(values, some, columns, is_exact, self.columns)
                 block |= zip(some, columns, strict=True)
         for name in names:
             if self.uses_cell_types(name) and part.headers and any(part.headers):
@@ -260,9 +260,16 @@ def _objects(
 
 
 def _match_in_any_case(
-    values: list[bytes | None], names: Sequence[str], columns: list[list[Any]], is_exact: bool
+    values: list[bytes | None],
+    names: Sequence[str],
+    columns: list[list[Any]],
+    is_exact: bool,
+    declared: Container[str],
 ) -> None:
-    """Fill in the fields whose names differ in case, such as `page` for the declared column PAGE."""
+    """Fill in the fields whose names differ in case, such as `page` for the declared column PAGE.
+
+    A field that is itself a `declared` column belongs only to that one.
+    """
     incomplete = [(name, column) for name, column in zip(names, columns, strict=True) if None in column]
     indexes = sorted(
         {index for _, column in incomplete for index, value in enumerate(column) if value is None}
@@ -270,9 +277,10 @@ def _match_in_any_case(
     objects = _objects(values, indexes, is_exact)
     spellings = set().union(*objects)
     for name, column in incomplete:
-        if any(spelling != name and spelling.upper() == name.upper() for spelling in spellings):
-            for index, fields in zip(indexes, objects, strict=True):
-                column[index] = item(fields, name)
+        others = {other for other in spellings if other.upper() == name.upper() and other not in declared}
+        for index, fields in zip(indexes, objects, strict=True) if others else ():
+            if name not in fields:
+                column[index] = next((value for other, value in fields.items() if other in others), None)
 
 
 @lru_cache(256)

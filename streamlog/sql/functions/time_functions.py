@@ -25,6 +25,7 @@ from streamlog.sql.functions.timestamps import (
     UNITS,
     Months,
     between,
+    elapsed,
     moved,
     of_ms,
     part_of,
@@ -203,7 +204,7 @@ FUNCTIONS: Final[Definitions] = {
     # Functions from other SQL dialects.
     "NOW": (lambda: of_ms(_wall_ms()), TIMESTAMP), "CURRENT_DATE": (lambda: _day(_wall_ms()), DATE),
     "DATE": (_day, DATE), "DATE_TRUNC": (truncated, _trunc_type), "TIME_BUCKET": (_bucket, TIMESTAMP),
-    "DATE_DIFF": (between, BIGINT), "LAST_DAY": (_last_day, DATE),
+    "DATE_DIFF": (between, BIGINT), "TIMESTAMPDIFF": (elapsed, BIGINT), "LAST_DAY": (_last_day, DATE),
     "EXTRACT": (part_of, lambda types: UNKNOWN), "EPOCH": (_part("epoch"), DOUBLE), "EPOCH_MS": (to_ms, BIGINT),
     **{
         name.upper(): (_part(name), BIGINT)

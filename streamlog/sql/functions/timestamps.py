@@ -219,6 +219,20 @@ def between(unit: str, start: SqlValue, end: SqlValue) -> int:
     return (high - low) // SPANS[unit]
 
 
+def elapsed(unit: str, start: SqlValue, end: SqlValue) -> int:
+    """Count the complete units between two timestamps. For example, 23:59 to 00:01 is zero days.
+
+    A month is complete when the same day and time is reached, so 31 January to 28 February is zero months.
+    """
+    unit, first, last = unit_of(unit), to_timestamp(start), to_timestamp(end)
+    if last < first:
+        return -elapsed(unit, last, first)
+    if unit in SPANS:
+        return (last - first) // SPANS[unit]
+    is_short = (last.day, last.time()) < (first.day, first.time())
+    return (between("month", first, last) - is_short) // MONTHS[unit]
+
+
 def moved(moment: SqlValue, by: timedelta | Months, sign: int = 1) -> date:
     """Add an interval to a date or timestamp, or subtract it if `sign` is -1.
 

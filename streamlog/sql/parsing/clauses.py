@@ -12,6 +12,7 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.syntax import (
     Call,
     CreateAs,
+    Exists,
     Explain,
     InsertQuery,
     Literal,
@@ -82,6 +83,12 @@ def _check_continuous(text: str, query: Query, is_push: bool) -> None:
     for part in parts_of(query):
         if isinstance(part, TableReference) and part.is_topic:
             raise error_at(text, part.at, part.width, "TOPIC 'name' is allowed only in a pull query")
+        if isinstance(part, Exists):
+            message = (
+                "EXISTS is allowed only in a pull query; write column IN (SELECT column FROM ...), and for "
+                "NOT EXISTS, use LEFT JOIN and test its column with IS NULL"
+            )
+            raise error_at(text, part.at, part.width, message)
     names = [name.upper() for name, _ in query.counts]
     names += ["LIMIT"] * (query.limit is not None) + ["OFFSET"] * (query.offset > 0)
     if query.order_by and (is_push or "LIMIT" not in names):

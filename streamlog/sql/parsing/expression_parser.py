@@ -12,6 +12,7 @@ from typing import Any, Final, NoReturn, TypeVar
 from streamlog.errors.wording import closest
 from streamlog.sql.lexer import Token, error_at, words_of
 from streamlog.sql.parsing import phrases
+from streamlog.sql.parsing.unsupported import unsupported_near
 from streamlog.sql.syntax import (
     Between,
     Binary,
@@ -110,6 +111,8 @@ class ExpressionParser:
         word = self._word
         if word.kind == "variable":
             raise error_at(self._text, word.at, word.width, f"the variable {word.text} is not defined")
+        if error := unsupported_near(self._text, self._words, self._place):
+            raise error
         what = "end of text" if word.kind == "end" else repr(word.text)
         expected = " or ".join([", ".join(wanted[:-1]), wanted[-1]] if len(wanted) > 1 else wanted)
         raise error_at(
@@ -309,6 +312,11 @@ class ExpressionParser:
                     for parameter in inner
                 ]
                 return Lambda(tuple(names), self._expression(), at=at, width=width)
+            if len(inner) > 1 and self._is("IN", "NOT", "="):
+                message = (
+                    "a row of values is not supported; compare each column, in EXISTS (SELECT ...) for IN"
+                )
+                raise error_at(self._text, at, width, message)
             if len(inner) != 1:
                 self._fail(["a single expression in parentheses"])
             return inner[0]

@@ -27,6 +27,7 @@ from streamlog.sql.syntax import (
     Call,
     Case,
     Cast,
+    Exists,
     Expression,
     Literal,
     MakeStruct,
@@ -36,6 +37,7 @@ from streamlog.sql.syntax import (
     Over,
     Query,
     Star,
+    Subquery,
     Type,
 )
 
@@ -74,6 +76,11 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
         if word == "FOR" and len(given) == 1:
             given = (*given, Literal(1))
         given = (*given, parser._expression())
+    if parser._is("ORDER"):
+        message = (
+            "ORDER BY in a function call is not supported; sort the rows in a subquery, or use ARRAY_SORT"
+        )
+        raise error_at(parser._text, parser._word.at, parser._word.width, message)
     parser._need(",", ")") if not parser._is(")") else parser._need(")")
     if name in TAKE_UNITS and isinstance(given[0], Name) and given[0].source is None:
         return Literal(given[0].name, at=given[0].at, width=given[0].width), *given[1:]
@@ -111,11 +118,13 @@ def distinct(parser: ExpressionParser, name: str) -> str:
     return _OF_DISTINCT[name]
 
 
-def exists(parser: ExpressionParser, at: int, width: int) -> None:
-    """Raise `SqlError` for `EXISTS (...)`, because correlated subqueries are not supported."""
-    if parser._is_call():
-        message = "EXISTS is not supported; use column IN (SELECT column FROM ...)"
-        raise error_at(parser._text, at, width, message)
+def exists(parser: ExpressionParser, at: int, width: int) -> Expression | None:
+    """Parse `EXISTS (SELECT ...)`. Return None for any other use of the word."""
+    if not parser._is_call():
+        return None
+    word = parser._word
+    parser._place += 2
+    return Exists(parser._subquery(word), at=at, width=width)
 
 
 def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
@@ -258,7 +267,7 @@ def without_using(query: Query) -> Query:
         on = join.on
         for name in join.using:
             right = Name(name, names[number], at=join.at, width=join.width)
-            left = merged.get(name.upper()) or Name(
+            left = _spelled(merged.get(name.upper()), name) or Name(
                 name, names[0] if number == 1 else None, at=join.at, width=join.width
             )
             on = Binary(
@@ -273,8 +282,9 @@ def without_using(query: Query) -> Query:
         joins.append(replace(join, on=on))
 
     def change(node: Node) -> Expression | None:
-        is_whole = isinstance(node, Name) and node.source is None
-        return merged.get(node.name.upper()) if is_whole else None  # type: ignore[attr-defined]
+        if isinstance(node, Name) and node.source is None:
+            return _spelled(merged.get(node.name.upper()), node.name)
+        return node if isinstance(node, Subquery) else None
 
     select = tuple(
         replace(
@@ -288,6 +298,14 @@ def without_using(query: Query) -> Query:
         name: changed(getattr(query, name), change) for name in ("where", "group_by", "having", "order_by")
     }
     return replace(query, joins=tuple(joins), select=select, **fields)
+
+
+def _spelled(column: Expression | None, name: str) -> Expression | None:
+    """Give a USING column the spelling of a reference to it, which may mean a column that differs in case."""
+    spelled: Expression | None = changed(
+        column, lambda node: replace(node, name=name) if isinstance(node, Name) else None
+    )
+    return spelled
 
 
 def _name_of(expression: Expression, merged: Mapping[str, Expression]) -> str | None:

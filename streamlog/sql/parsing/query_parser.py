@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import Token, error_at
-from streamlog.sql.parsing import phrases, time_windows
+from streamlog.sql.parsing import phrases, time_windows, unsupported
 from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, ExpressionParser
 from streamlog.sql.parsing.tree_transforms import changed, parts_of
 from streamlog.sql.syntax import (
@@ -76,14 +76,6 @@ class QueryParser(ExpressionParser):
         if "counts" not in query:
             query |= self._counts("LIMIT", "OFFSET", "FETCH")
         if not self._ends_query():
-            for word in self._words[
-                self._place - 1 : self._place + 1
-            ]:  # It may have been taken for an alias.
-                if word.upper == "QUALIFY":
-                    message = (
-                        "QUALIFY is not supported; select the window function in a subquery, and use WHERE"
-                    )
-                    raise error_at(self._text, word.at, word.width, message)
             self._fail([*CLAUSES, ";"], [*CLAUSES, "JOIN", "UNION"])
         self._named = outer
         return self._rewritten(replace(made, **query))
@@ -137,6 +129,8 @@ class QueryParser(ExpressionParser):
             return _united(begin, self._subquery(begin).query, ())
         self._need("SELECT")
         query: dict[str, Any] = {"is_distinct": self._take("DISTINCT") is not None}
+        if query["is_distinct"] and self._is("ON"):
+            self._fail(["an expression"])
         select = self._list(self._selected)
         if self._take("FROM"):
             source = self._source()
@@ -283,6 +277,7 @@ class QueryParser(ExpressionParser):
 
     def _join(self) -> Join:
         word = self._word
+        unsupported.check_join(self._text, self._words, self._place)
         if self._take(","):  # An implicit join has its condition in WHERE.
             return Join("INNER", self._source(), Literal(True), at=word.at, width=word.width)
         kind = self._take("INNER", "LEFT", "RIGHT", "FULL", "CROSS") or "INNER"

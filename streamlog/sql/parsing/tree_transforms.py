@@ -22,7 +22,7 @@ from streamlog.sql.syntax import (
 )
 from streamlog.sql.typedefs import Fingerprint, Parameters
 
-_NOT_COMPARED = ("at", "width", "digits", "is_first_version")
+_NOT_COMPARED = ("at", "width", "digits", "type", "is_first_version", "counts_boundaries")
 
 
 def parts_of(node: Node) -> Iterator[Node]:
@@ -120,9 +120,9 @@ def conjunction(conditions: Sequence[Expression]) -> Expression | None:
 
 
 def shape(value: object) -> Fingerprint:
-    """Return a key that is equal for equivalent nodes, ignoring their position and the case of names."""
+    """Return a key that is equal for equivalent nodes, ignoring their position and the case of most names."""
     if isinstance(value, Name):
-        return ("Name", value.name.upper(), (value.source or "").upper())
+        return ("Name", value.name if value.keeps_case else value.name.upper(), (value.source or "").upper())
     if isinstance(value, Node):
         fields = [
             shape(getattr(value, name)) for name in value.__struct_fields__ if name not in _NOT_COMPARED
@@ -150,6 +150,11 @@ def changed(node: Any, change: Callable[[Node], Node | None]) -> Any:
     within = (lambda child: None if _is_one_of(child, names) else change(child)) if names else change
     fields = {name: changed(getattr(node, name), within) for name in node.__struct_fields__}
     return type(node)(**fields)
+
+
+def with_case(node: Node) -> Name | None:
+    """Make the case of a name significant for `shape`. Return None for other nodes, as `changed` expects."""
+    return replace(node, keeps_case=True) if isinstance(node, Name) else None
 
 
 def name_of(expression: Expression, number: int) -> str:

@@ -14,7 +14,7 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.rare_fields import find_fractions, with_rare_fields
+from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
@@ -152,6 +152,7 @@ class Planner:
         }
         sources = [side.source for side in sides]
         for source in sources if before is None else ():
+            find_other_spellings(text, source, query)
             find_fractions(source, query)
 
         def plan() -> Continuous:

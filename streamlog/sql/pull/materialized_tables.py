@@ -106,13 +106,15 @@ class MaterializedTable:
             if where is None
             else [comparison for part in conditions_of(where) for comparison in _compared(part)]
         )
-        names = {name.upper(): name for name in (*self._groups, "windowstart")}
+        keys = (*self._groups, "windowstart")
         narrow = copy(self)
         narrow.parameters = parameters
         narrow._compared = [
-            _Compared(names[comparison.column.upper()], comparison.sign, comparison.value)
+            _Compared(key, comparison.sign, comparison.value)
             for comparison in found
-            if comparison.column.upper() in names
+            for key in keys
+            if key == comparison.column
+            or (key.upper() == comparison.column.upper() and comparison.column not in self.columns)
         ]
         return narrow
 

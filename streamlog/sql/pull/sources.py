@@ -9,7 +9,8 @@ those columns unknown. That shows whether more records could make it valid, and 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Sequence
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -17,23 +18,30 @@ import msgspec
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
-from streamlog.sql.columns.membership import InSet, InValues
-from streamlog.sql.columns.plan import QueryInput
+from streamlog.sql.columns.membership import InSet, InValues, Lookup
+from streamlog.sql.columns.plan import ExpressionEvaluator, QueryInput
 from streamlog.sql.columns.precedence import with_precedence
-from streamlog.sql.columns.rare_fields import NewFields, find_fractions, find_unknown_column
+from streamlog.sql.columns.rare_fields import (
+    NewFields,
+    find_field,
+    find_fractions,
+    find_other_spellings,
+    find_unknown_column,
+)
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
-from streamlog.sql.functions.types import UNKNOWN, SqlType
+from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of, shape
+from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of, shape, with_case
+from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.subqueries import SingleRow, Subquery
-from streamlog.sql.typedefs import Block, Parameters
+from streamlog.sql.typedefs import Block, Fingerprint, Parameters
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -77,20 +85,25 @@ def _depends_on_order(query: syntax.Query) -> bool:
     )
 
 
-class _Untyped:
-    """An empty table with the columns of a topic, in which the inferred fields can have any type."""
+class _NoRows:
+    """An empty table with the columns of another. The `untyped` ones can have any type."""
 
-    named = None
-
-    def __init__(self, topic: TopicSource) -> None:
-        inferred = topic.inferred_fields
-        self.shown: Sequence[str] = topic.shown
-        self.columns: Mapping[str, SqlType] = {
-            name: UNKNOWN if name in inferred else type for name, type in topic.columns.items()
-        }
+    def __init__(self, table: QueryInput, untyped: Container[str] = ()) -> None:
+        self.named, self.shown = table.named, table.shown
+        self.columns = {name: UNKNOWN if name in untyped else type for name, type in table.columns.items()}
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         return iter(())
+
+
+class _Sources(msgspec.Struct):
+    """The FROM and JOIN clauses of one SELECT. Each list has an item for each source."""
+
+    references: list[syntax.TableReference]
+    names: list[str]
+    tables: list[tuple[QueryInput, bool]]
+    """The rows, and whether they are a table with one row per key."""
+    topics: list[TopicSource | MaterializedTable | None]
 
 
 class _Statement:
@@ -100,7 +113,8 @@ class _Statement:
         self._context, self._text, self._query, self._parameters = context, text, query, parameters
         self._sources: dict[tuple[str, bool], tuple[TopicSource | MaterializedTable, bool]] = {}
         self._new_fields: list[NewFields] = []
-        self._members: dict[Any, InValues] = {}
+        self._outer: list[ExpressionEvaluator] = []
+        """The columns of the queries in whose expressions the current subquery is, innermost last."""
         self._now: dict[str, Any] = {}
         self._is_dry_run = False
         """Whether the statement is only being checked, with the types of sampled columns unknown."""
@@ -108,7 +122,7 @@ class _Statement:
     def validated(self) -> PullQuery:
         """Plan the statement, inferring columns from more records if that can make it valid."""
         while True:
-            self._new_fields, self._members = [], {}
+            self._new_fields = []
             try:
                 return self._planned(self._query)
             except SqlError:
@@ -144,29 +158,55 @@ class _Statement:
     # -- planning --------------------------------------------------------------------------------------------
 
     def _planned(self, query: syntax.Query) -> PullQuery:
-        text, parameters = self._text, self._parameters
-        query = self._with_values(query)
-        sources = [query.source, *(join.source for join in query.joins)]
-        tables = [self._table(source) for source in sources]
+        sources = self._sources_of(query)
+        return self._over(self._with_values(query, sources), sources)
+
+    def _sources_of(self, query: syntax.Query) -> _Sources:
+        references = [query.source, *(join.source for join in query.joins)]
+        tables = [self._table(source) for source in references]
         topics = [
             None if source.query or not source.name else self._sources[source.name, source.is_topic][0]
-            for source in sources
+            for source in references
         ]
-        query = with_cell_text(query, topics, parameters)
-        tables = [
+        names = [
+            source.alias or source.name or f"query_{number}" for number, source in enumerate(references, 1)
+        ]
+        return _Sources(references, names, tables, topics)
+
+    def _windowed(self, sources: _Sources) -> list[tuple[QueryInput, bool]]:
+        """Apply the window table functions to the tables of the sources."""
+        text, parameters = self._text, self._parameters
+        return [
             (
                 table if source.windows is None else WindowTable(text, table, source.windows, parameters),
                 is_table,
             )
-            for source, (table, is_table) in zip(sources, tables, strict=True)
+            for source, (table, is_table) in zip(sources.references, sources.tables, strict=True)
         ]
-        names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
+
+    def _columns_of(self, sources: _Sources) -> ExpressionEvaluator:
+        """Return an evaluator that resolves names among the columns of all the sources."""
+        types, named = {}, {}
+        for number, (source, (table, _)) in enumerate(
+            zip(sources.names, self._windowed(sources), strict=True)
+        ):
+            for name, type in table.columns.items():
+                types[f"{number}.{name}"], named[f"{number}.{name}"] = type, (source, name)
+        return ExpressionEvaluator(self._text, types, self._parameters, named=named)
+
+    def _over(self, query: syntax.Query, sources: _Sources, is_empty: bool = False) -> PullQuery:
+        """Plan a query whose subqueries have been evaluated. If `is_empty` is true, it reads no rows."""
+        text, parameters, names, topics = self._text, self._parameters, sources.names, sources.topics
+        if self._outer:
+            OuterReferences(text, self._columns_of(sources), self._outer).reject(query)
+        query = with_cell_text(query, topics, parameters)
+        tables = self._windowed(sources)
         query = with_precedence(
             query, names, [topic or table for topic, (table, _) in zip(topics, tables, strict=True)]
         )
         times: tuple[syntax.Expression, ...] = tuple(
             syntax.Name("rowtime", name if query.joins else None, at=source.at, width=source.width)
-            for name, source, (table, is_table) in zip(names, sources, tables, strict=True)
+            for name, source, (table, is_table) in zip(names, sources.references, tables, strict=True)
             if not is_table and "rowtime" in map(str.lower, table.columns)
         )
         if query.window is not None and query.window.time is None and not times:
@@ -182,7 +222,7 @@ class _Statement:
             table = JoinedRows(text, query.joins, sides, parameters, query.where, keeps_order)
         elif isinstance(table, MaterializedTable):
             table = table.narrowed(query.where, parameters)
-        return PullQuery(text, query, table, parameters, time)
+        return PullQuery(text, query, _NoRows(table) if is_empty else table, parameters, time)
 
     def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
         """Return the rows of a source, and whether it is a table with one row per key."""
@@ -200,6 +240,7 @@ class _Statement:
                 context.planner.table(self._text, source) if stored is None else (stored, True)
             )
             if isinstance(topic := self._sources[key][0], TopicSource):
+                find_other_spellings(self._text, topic, self._query)
                 find_fractions(topic, self._query)
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
@@ -207,7 +248,7 @@ class _Statement:
         if not table.is_sample or not table.inferred_fields:
             return Scan(table), is_table
         if self._is_dry_run:
-            return _Untyped(table), is_table
+            return _NoRows(table, table.inferred_fields), is_table
         self._new_fields.append(NewFields(table, self._query))
         return Scan(table, self._new_fields[-1]), is_table
 
@@ -223,11 +264,44 @@ class _Statement:
             others.append((kind, other))
         return Subquery(first, others)
 
-    def _with_values(self, query: syntax.Query) -> syntax.Query:
+    # -- subqueries in expressions ---------------------------------------------------------------------------
+
+    def _with_values(self, query: syntax.Query, sources: _Sources) -> syntax.Query:
         """Return the query with its subqueries and current-time calls replaced by their values."""
         if not depends(query):
             return query
-        change = self._value
+        self._outer.append(self._columns_of(sources))
+        try:
+            return self._replaced(query)
+        finally:
+            self._outer.pop()
+
+    def _replaced(self, query: syntax.Query) -> syntax.Query:
+        known: dict[
+            Fingerprint, Any
+        ] = {}  # GROUP BY can repeat a selected expression, and both must be equal.
+
+        def change(node: syntax.Node) -> syntax.Node | None:
+            if isinstance(node, syntax.In) and node.values and isinstance(node.values[0], syntax.Subquery):
+                kind, subquery = "IN", node.values[0]
+            elif isinstance(node, syntax.Exists):
+                kind, subquery = "EXISTS", node.subquery
+            elif isinstance(node, syntax.Subquery):
+                kind, subquery = "value", node
+            else:
+                return self._current_time(node)
+            key = kind, shape(changed(subquery, with_case))
+            if key not in known:
+                known[key] = self._evaluated(subquery, kind)
+            found = known[key]
+            if not isinstance(node, syntax.In):
+                return found  # type: ignore[no-any-return]
+            operand, at, width = changed(node.operand, change), node.at, node.width
+            if isinstance(found, InValues):
+                return InSet(operand, found, node.is_not, at=at, width=width)
+            found = msgspec.structs.replace(found, operand=operand)
+            return syntax.Unary("NOT", found, at=at, width=width) if node.is_not else found
+
         select = []
         for number, item in enumerate(query.select, 1):
             expression = changed(item.expression, change)
@@ -244,31 +318,41 @@ class _Statement:
         joins = tuple(msgspec.structs.replace(join, on=changed(join.on, change)) for join in query.joins)
         return msgspec.structs.replace(query, select=tuple(select), joins=joins, **fields)
 
-    def _value(self, node: syntax.Node) -> syntax.Node | None:
-        at, width = node.at, node.width
-        if isinstance(node, syntax.In) and node.values and isinstance(node.values[0], syntax.Subquery):
-            key = shape(node.values[0])  # GROUP BY can repeat a selected expression, and both must be equal.
-            if key not in self._members:
-                self._members[key] = InValues(self._column(node.values[0]))
-            members = self._members[key]
-            return InSet(changed(node.operand, self._value), members, node.is_not, at=at, width=width)
-        if isinstance(node, syntax.Subquery):
-            column = self._column(node)
-            value = next(column, None)
-            if more := sum(1 for _ in column):
-                message = f"a subquery used as a value must return at most one row, not {more + 1}"
-                raise error_at(self._text, at, width, message)
-            return syntax.Literal(value, at=at, width=width)
+    def _current_time(self, node: syntax.Node) -> syntax.Literal | None:
         if isinstance(node, syntax.Call) and not node.arguments:
             name = SYNONYMS.get(node.name, node.name)
             if name in _OF_NOW and not FUNCTIONS[name].least:
-                return syntax.Literal(self._now.setdefault(name, FUNCTIONS[name].call()), at=at, width=width)
+                now = self._now.setdefault(name, FUNCTIONS[name].call())
+                return syntax.Literal(now, at=node.at, width=node.width)
         return None
 
-    def _column(self, node: syntax.Subquery) -> Iterator[Any]:
-        planned = self._planned(node.query)
-        if len(planned.names) != 1:
+    def _evaluated(self, node: syntax.Subquery, kind: str) -> syntax.Literal | InValues | Lookup:
+        """Execute a subquery. Its `kind` is "IN", "EXISTS" or "value"."""
+        sources = self._sources_of(node.query)
+        query = self._with_values(node.query, sources)
+        own = self._columns_of(sources)
+        references = OuterReferences(self._text, own, self._outer)
+        samples = [topic for topic in self._samples if topic in sources.topics]
+        if sum(find_field(topic, name) for name in references.unqualified(query) for topic in samples):
+            return self._evaluated(node, kind)  # A field that the sample lacked hides the outer column.
+        correlation = references.split(references.without_selected(query) if kind == "EXISTS" else query)
+        key_count = len(correlation.inner_keys)
+        planned = self._over(correlation.query, sources, is_empty=key_count > 0)
+        if kind != "EXISTS" and len(planned.names) != 1:
             message = f"this subquery must return one column, not {len(planned.names)}"
             raise error_at(self._text, node.at, node.width, message)
-        for _, (column,) in () if self._is_dry_run else planned.chunks([0]):
-            yield from column
+        chunks = () if self._is_dry_run else planned.chunks([0])
+        values = chain.from_iterable(column for _, (column,) in chunks)
+        if key_count:
+            keyed = self._over(correlation.for_all_keys(own.scope()), sources, is_empty=self._is_dry_run)
+            result = KeyedResult(self._text, node, keyed, key_count, list(values))
+            find: Any = {"IN": result.contains, "EXISTS": result.exists, "value": result.value}[kind]
+            type = BOOLEAN if kind == "EXISTS" else result.type
+            return Lookup(find, tuple(correlation.outer_keys), type, at=node.at, width=node.width)
+        if kind == "IN":
+            return InValues(values)
+        if kind == "EXISTS":
+            return syntax.Literal(any(True for _ in values), at=node.at, width=node.width)
+        value = next(values, None)
+        check_one_row(self._text, node, 1 + sum(1 for _ in values))
+        return literal_of(node, value, planned.types[0])

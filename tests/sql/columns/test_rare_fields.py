@@ -63,7 +63,7 @@ def test_small_topic_is_searched_for_a_likely_misspelling(cluster):
 
 
 def test_misspelling_in_large_topic_is_reported_after_spot_checks(cluster, large, monkeypatch):
-    monkeypatch.setattr(rare_fields, "_find_field", None)
+    monkeypatch.setattr(rare_fields, "find_field", None)
     with pytest.raises(SqlError, match=r'did you mean host.*Only a sample of pings.*"hots" in quotes'):
         cluster.sql("SELECT hots FROM pings")
 

@@ -6,6 +6,7 @@ from datetime import date, datetime, timedelta
 
 import pytest
 
+import streamlog
 from streamlog.sql.functions.timestamps import (
     Months,
     between,
@@ -111,3 +112,23 @@ def test_fields_and_differences():
         1,
     ]
     assert between("year", "2027-01-01", "2025-12-31") == -2
+
+
+@pytest.mark.parametrize(
+    ("unit", "start", "end", "expected"),
+    [
+        ("YEAR", "2008-12-31", "2026-01-01", 17),
+        ("YEAR", "2024-02-29", "2025-02-28", 0),
+        ("QUARTER", "2026-01-15", "2026-07-15", 2),
+        ("MONTH", "2026-01-31", "2026-02-28", 0),
+        ("MONTH", "2026-01-05 10:00:00", "2026-03-05 09:59:59", 1),
+        ("WEEK", "2026-01-04", "2026-01-10", 0),
+        ("DAY", "2026-01-05 23:59:00", "2026-01-06 00:01:00", 0),
+        ("HOUR", "2026-01-05 10:30:00", "2026-01-05 12:30:00", 2),
+        ("SECOND", "2026-01-05 10:00:00.900", "2026-01-05 10:00:02.100", 1),
+    ],
+)
+def test_timestampdiff_counts_complete_units_in_both_directions(unit, start, end, expected):
+    with streamlog.open(":memory:") as cluster:
+        query = f"SELECT TIMESTAMPDIFF({unit}, ?, ?), TIMESTAMPDIFF({unit}, ?, ?)"
+        assert list(cluster.sql(query, start, end, end, start)) == [(expected, -expected)]

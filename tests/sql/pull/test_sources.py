@@ -175,10 +175,6 @@ def test_star_expands_to_the_columns_of_all_sources(cluster):
             "both sides of UNION must have the same number of columns, not 1 and 3",
         ),
         (
-            "SELECT id FROM orders o WHERE EXISTS (SELECT 1 FROM customers)",
-            "IN (SELECT",
-        ),
-        (
             "SELECT RNK() OVER (ORDER BY id) FROM orders",
             "did you mean RANK?",
         ),

@@ -45,9 +45,9 @@ def _of_names(statement: Statement, options: OptionValues, known: Declaration) -
     for names in (given, known.order):
         seen = set()
         for name in names:
-            if name.upper() in seen:
+            if name in seen:
                 yield f"{name} appears twice"
-            seen.add(name.upper())
+            seen.add(name)
     yield from filter(None, map(decimal_error, known.types.values()))
 
 

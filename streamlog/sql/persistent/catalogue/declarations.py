@@ -178,7 +178,8 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
         type = type_of(column.type)
         if isinstance(type, str):
             raise error_at(text, column.type.at, column.type.width, type)
-        if column.name.upper() in {name.upper() for name in [*columns, *keys]} or column.name in headers:
+        fold = str if text[column.at] in '"`' else str.upper  # Quoted names may differ only in case.
+        if fold(column.name) in map(fold, [*columns, *keys]) or column.name in headers:
             raise error_at(text, column.at, column.width, f"{column.name} appears twice")
         if column.role in ("HEADERS", "HEADER"):
             headers[column.name] = _header(text, column, type)

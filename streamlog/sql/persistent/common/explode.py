@@ -21,7 +21,7 @@ from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.arrays import CUBE, FOR_EACH, cube
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import changed, name_of, own_parts_of, parts_of, shape
+from streamlog.sql.parsing.tree_transforms import changed, name_of, own_parts_of, parts_of, shape, with_case
 from streamlog.sql.typedefs import Column, SqlValue
 
 NAMES: Final = ("EXPLODE", "CUBE_EXPLODE")
@@ -96,7 +96,7 @@ def exploded(text: str, query: syntax.Query) -> ExplodedQuery:
     select = []
     for number, selected in enumerate(query.select, 1):
         if any(map(_is_call, parts_of(selected))):
-            item = selected.expression
+            item = changed(selected.expression, with_case)
             if isinstance(item, syntax.Field) and item.name == "*":
                 message = f"->* cannot be applied to EXPLODE; name the fields, or {_HINT}"
                 raise error_at(text, item.at, item.width, message)
@@ -104,7 +104,7 @@ def exploded(text: str, query: syntax.Query) -> ExplodedQuery:
                 if isinstance(part, syntax.Call) and part.name in AGGREGATES:
                     message = f"EXPLODE cannot be combined with the aggregate {part.name}; {_HINT}"
                     raise error_at(text, part.at, part.width, message)
-            array = item.arguments[0] if _is_call(item) else _for_each(item, calls)
+            array = item.arguments[0] if _is_call(item) else _for_each(item, changed(tuple(calls), with_case))
             cubes[id(array)] = _is_call(item) and item.name == "CUBE_EXPLODE"
             selected = syntax.Selected(
                 array, selected.alias or name_of(item, number), at=selected.at, width=selected.width

@@ -110,7 +110,7 @@ def test_standard_forms(cluster, query, expected):
         ("SELECT price FROM bids QUALIFY ROW_NUMBER() OVER () = 1", "QUALIFY is not supported"),
         ("WITH c (a, b) AS (SELECT item FROM bids) SELECT a FROM c", "list of 2 column names"),
         ("SELECT item, LAST_VALUE(price) FROM bids GROUP BY item", "use LATEST_BY_OFFSET"),
-        ("SELECT 1 FROM bids a WHERE price = (SELECT MAX(price) FROM bids b WHERE b.item = a.item)", "outer query"),
+        ("SELECT 1 FROM bids a WHERE 1 IN (SELECT 1 FROM bids WHERE item = a.item) EMIT CHANGES", "outer query"),
         ("SELECT LEAD(price) OVER (ORDER BY PROCTIME()) FROM bids EMIT CHANGES", "cannot use later rows"),
         ("SELECT price FROM bids ORDER BY price LIMIT 2 EMIT CHANGES", "ORDER BY is not supported"),
         ("CREATE TABLE t AS SELECT price FROM bids ORDER BY price", "ORDER BY is not supported"),
