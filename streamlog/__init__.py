@@ -130,6 +130,7 @@ _LAZY_IMPORTS = {
     "StateStore": "streamlog.client.state_store",
     "Topic": "streamlog.client.cluster.topic",
     "connect": "streamlog.backends.connecting",
+    "dbapi": "streamlog.dbapi",
     "mirror": "streamlog.connectors.mirror.mirror_run",
     "serde": "streamlog.client",
     "vacuum": "streamlog.maintenance.vacuum",
@@ -169,7 +170,7 @@ def __getattr__(name: str) -> object:
         hint = f"; use `{equivalent}` instead" if equivalent else ""
         raise AttributeError(f"module 'streamlog' has no attribute {name!r}{hint}", name=name)
     module = __import__(_LAZY_IMPORTS[name], fromlist=[name])  # `fromlist` also imports the submodule "serde"
-    found = globals()[name] = getattr(module, name)
+    found = globals()[name] = module if module.__name__ == f"{__name__}.{name}" else getattr(module, name)
     return found
 
 

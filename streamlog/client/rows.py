@@ -3,12 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from datetime import datetime, timedelta
 from importlib import import_module
-from typing import Any, overload
+from typing import TYPE_CHECKING, Any, Final, overload
 
 import msgspec
 
 from streamlog.errors import UnsupportedOperationError
+
+if TYPE_CHECKING:
+    from streamlog.client.rows_arrow import ColumnType
+
+_EXAMPLES: Final = {
+    "BOOLEAN": False, "INTEGER": 0, "BIGINT": 0, "DOUBLE": 0.0, "STRING": "", "TIMESTAMP": datetime(1970, 1, 1),
+    "INTERVAL": timedelta(),
+}  # fmt: skip
+"""A value of each SQL type for which pandas has a dtype."""
 
 
 class ResultWarning(msgspec.Struct, frozen=True):
@@ -89,6 +99,7 @@ class Rows(Sequence[Row]):
 
     Attributes:
         columns (tuple[str, ...]): The column names.
+        types (tuple): The SQL type of each column, which `str` converts to its name, or None if it is unknown.
         message (str): A status message, or the details that `DESCRIBE ... EXTENDED` adds.
         warnings (tuple[ResultWarning, ...]): Values that casts or decoding turned into NULL, and records that
             the persistent queries behind the result have skipped.
@@ -98,15 +109,23 @@ class Rows(Sequence[Row]):
     """Whether iteration ends on its own. It does not for a push query (`EMIT CHANGES`)."""
     warnings: tuple[ResultWarning, ...] = ()
 
-    def __init__(self, columns: Sequence[str], values: Sequence[Sequence[Any]], message: str = "") -> None:
+    def __init__(
+        self,
+        columns: Sequence[str],
+        values: Sequence[Sequence[Any]],
+        message: str = "",
+        types: Sequence[ColumnType | None] = (),
+    ) -> None:
         """Create a result.
 
         Args:
             columns: The column names.
             values: One sequence of values per row.
             message: A status message.
+            types: The type of each column, if they are known.
         """
         self.columns = tuple(columns)
+        self.types = tuple(types) or (None,) * len(self.columns)
         self.message = message
         self._values = values
 
@@ -133,22 +152,29 @@ class Rows(Sequence[Row]):
     def __getitem__(self, key: slice) -> Rows: ...
     def __getitem__(self, key: int | slice) -> Row | Rows:
         if isinstance(key, slice):
-            rows = Rows(self.columns, self._values[key])
+            rows = Rows(self.columns, self._values[key], types=self.types)
             rows.warnings = self.warnings
             return rows
         return Row(self.columns, self._values[key])
 
+    def __arrow_c_stream__(self, requested_schema: object = None) -> object:
+        """Export the rows through the Arrow PyCapsule interface, which DuckDB and polars use. See `arrow`."""
+        return self.arrow().__arrow_c_stream__(requested_schema)
+
     def arrow(self) -> Any:
-        """Convert the rows to an Arrow table.
+        """Convert the rows to an Arrow table whose columns have the declared types, even if it is empty.
 
         Returns:
             A `pyarrow.Table`.
 
         Raises:
-            UnsupportedOperationError: pyarrow is not installed.
+            UnsupportedOperationError: pyarrow is not installed, or this is a push query.
         """
+        from streamlog.client.rows_arrow import array_of
+
         arrow = _imported("pyarrow", "arrow()")
-        return arrow.table([arrow.array(column) for column in self._by_column()], names=list(self.columns))
+        arrays = [array_of(arrow, *pair) for pair in zip(self._by_column(), self.types, strict=True)]
+        return arrow.table(arrays, names=list(self.columns))
 
     def df(self) -> Any:
         """Convert the rows to a pandas data frame.
@@ -157,19 +183,31 @@ class Rows(Sequence[Row]):
             A `pandas.DataFrame`.
 
         Raises:
-            UnsupportedOperationError: pandas is not installed.
+            UnsupportedOperationError: pandas is not installed, or this is a push query.
         """
         pandas = _imported("pandas", "df()")
-        columns = [  # by default, pandas would turn integers with a NULL into floats
-            pandas.array(column) if set(map(type, column)) == {int, type(None)} else column
-            for column in self._by_column()
-        ]
+        columns = [_series(pandas, *pair) for pair in zip(self._by_column(), self.types, strict=True)]
         return pandas.DataFrame(dict(zip(self.columns, columns, strict=True)))
 
     def _by_column(self) -> list[list[Any]]:
+        if not self.is_finite:
+            raise UnsupportedOperationError(
+                "a push query cannot be converted; remove EMIT, or iterate over its rows"
+            )
         if not self._values:
             return [[] for _ in self.columns]
         return [list(column) for column in zip(*self._values, strict=True)]
+
+
+def _series(pandas: Any, values: list[Any], declared: ColumnType | None) -> Any:
+    """Return a column for a data frame. One without values gets the dtype that it would have with some."""
+    kinds = set(map(type, values))
+    if declared is not None and declared.name in _EXAMPLES and kinds <= {type(None)}:
+        column = pandas.Series(_series(pandas, [_EXAMPLES[declared.name], *values], None))
+        return column.iloc[1:].reset_index(drop=True)
+    if kinds == {int, type(None)}:  # By default, pandas would turn these into floats.
+        return pandas.array(values)
+    return values or pandas.Series([], dtype=object)
 
 
 def _imported(module: str, caller: str) -> Any:

@@ -70,7 +70,7 @@ class Sql:
         if self._process != os.getpid() and (own := self._context.cluster.sql) is not self:
             # The queries that this object has started run only in the parent.
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
-        execute = partial(self._execute, text, tuple(map(in_utc, parameters)), read_only)
+        execute = partial(self._execute, text, tuple(map(_parameter, parameters)), read_only)
         if cancellation is None:
             return execute()
         rows = cancellation.run(execute)
@@ -169,6 +169,14 @@ class Sql:
     def close(self) -> None:
         """Stop the queries that are running in this process. Called when the cluster is closed."""
         self._context.workers.close()
+
+
+def _parameter(value: Any) -> Any:
+    """Convert a NumPy scalar, such as a cell of a data frame, to a Python value, and a time to UTC."""
+    if type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
+        kind = value.dtype.kind  # Python has no nanoseconds, so `item` would return those as an integer.
+        value = (value.astype(f"{kind}8[us]") if kind in "mM" and "ns" in value.dtype.str else value).item()
+    return in_utc(value)
 
 
 _READS: Final = (syntax.Show, syntax.Describe, syntax.Print, syntax.Explain, syntax.Assert)

@@ -54,7 +54,7 @@ class ColumnarResult(msgspec.Struct):
 
     @property
     def rows(self) -> Rows:
-        return Rows(self.names, list(zip(*self.columns, strict=True)))
+        return Rows(self.names, list(zip(*self.columns, strict=True)), types=self.types)
 
 
 def answer(

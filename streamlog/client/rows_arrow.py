@@ -1,0 +1,99 @@
+"""Convert the columns of a SQL result to Arrow arrays of their declared types.
+
+The values of an undeclared column need not have the type that was inferred for it. Arrow then chooses the type, and
+if the values have none in common, they become strings.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
+from itertools import chain
+from typing import Any, Final, Protocol
+
+import msgspec
+
+_DIGITS_MAX: Final = 38
+"""The precision of decimal128. DuckDB and polars cannot read wider decimals."""
+_SCALARS: Final[dict[str, tuple[str, set[type]]]] = {
+    "BOOLEAN": ("bool", {bool}),
+    "INTEGER": ("int32", {int}),
+    "BIGINT": ("int64", {int}),
+    "DOUBLE": ("double", {int, float}),
+    "STRING": ("string", {str}),
+    "BYTES": ("binary", {bytes}),
+    "DATE": ("date32", {date}),
+    "TIME": ("time64[us]", {time}),
+    "TIMESTAMP": ("timestamp[us]", {datetime}),
+    "INTERVAL": ("duration[us]", {timedelta}),
+}
+"""The Arrow type for each SQL type, and the Python types that it holds unchanged."""
+
+
+class ColumnType(Protocol):
+    """The parts of a SQL type that determine how its values are exported."""
+
+    @property
+    def name(self) -> str: ...
+    @property
+    def element(self) -> ColumnType | None: ...
+    @property
+    def fields(self) -> Sequence[tuple[str, ColumnType]]: ...
+    @property
+    def precision(self) -> int | None: ...
+    @property
+    def scale(self) -> int | None: ...
+    @property
+    def may_overflow(self) -> bool: ...
+
+
+def array_of(arrow: Any, values: list[Any], declared: ColumnType | None) -> Any:
+    """Build an array with the `pyarrow` module `arrow`."""
+    invalid = (arrow.ArrowException, OverflowError, TypeError)
+    if (
+        declared is not None and declared.name == "DOUBLE"
+    ):  # The average of DECIMAL values is exact until here.
+        values = [float(value) if type(value) is Decimal else value for value in values]
+    try:
+        return arrow.array(values, _arrow_type(arrow, values, declared))
+    except invalid:
+        pass
+    try:
+        return arrow.array(values)
+    except invalid:
+        return arrow.array(list(map(_string, values)), arrow.string())
+
+
+def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None) -> Any:
+    """Return the Arrow type for a declared type, or the one that Arrow infers if the values are of another."""
+    present = [value for value in values if value is not None]
+    kinds = set(map(type, present))
+    if declared is None:
+        return arrow.array(present).type
+    name = "BIGINT" if declared.may_overflow else declared.name
+    if name in _SCALARS and kinds <= _SCALARS[name][1]:
+        return arrow.type_for_alias(_SCALARS[name][0])
+    if name == "DECIMAL" and kinds <= {int, Decimal} and (declared.precision is not None or not present):
+        return arrow.decimal128(
+            min(declared.precision or _DIGITS_MAX, _DIGITS_MAX), min(declared.scale or 0, _DIGITS_MAX)
+        )
+    if name == "ARRAY" and kinds <= {list}:
+        return arrow.list_(_arrow_type(arrow, list(chain.from_iterable(present)), declared.element))
+    if name == "MAP" and kinds <= {dict}:
+        keys, items = list(chain.from_iterable(present)), list(chain.from_iterable(map(dict.values, present)))
+        key_type = arrow.array(keys).type if keys else arrow.string()
+        return arrow.map_(key_type, _arrow_type(arrow, items, declared.element))
+    if declared.fields and kinds <= {dict} and set().union(*present) <= dict(declared.fields).keys():
+        return arrow.struct(
+            (field, _arrow_type(arrow, [value.get(field) for value in present], type))
+            for field, type in declared.fields
+        )
+    return arrow.array(present).type
+
+
+def _string(value: Any) -> str | None:
+    if value is None or isinstance(value, str):
+        return value
+    is_json = isinstance(value, (bool, list, dict))
+    return msgspec.json.encode(value, enc_hook=str).decode() if is_json else str(value)
