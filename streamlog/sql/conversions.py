@@ -23,6 +23,8 @@ CHANGED: Final = "changed in "
 """The prefix of a conversion that rounded or truncated values instead of turning them into NULL."""
 MISREAD: Final = "may be matched wrongly in "
 """The prefix for keys that are not compared by their values."""
+IGNORED: Final = "ignored "
+"""The prefix for records that a persistent query leaves out under the rules of ksqlDB."""
 Position = tuple[str, int, int]
 """The topic, partition and offset of a record."""
 
@@ -92,17 +94,23 @@ def combined(earlier: Mapping[str, Problem], later: Mapping[str, Problem]) -> Pr
 
 def makes_nulls(conversion: str) -> bool:
     """Return whether the values that are counted under a name became NULL."""
-    return not conversion.startswith((CHANGED, MISREAD))
+    return not conversion.startswith((CHANGED, MISREAD, IGNORED))
 
 
 def null_warnings(problems: Mapping[str, Problem], prefix: str = "") -> list[ResultWarning]:
     """Return a warning for each conversion."""
-    return [
-        problem.warning(
-            f"{prefix}{plural(problem.count, 'value')} {'became NULL in ' * makes_nulls(conversion)}{conversion}"
-        )
-        for conversion, problem in problems.items()
-    ]
+    return [_warning(conversion, problem, prefix) for conversion, problem in problems.items()]
+
+
+def _warning(conversion: str, problem: Problem, prefix: str) -> ResultWarning:
+    if not conversion.startswith(IGNORED):
+        effect = "became NULL in " * makes_nulls(conversion)
+        return problem.warning(f"{prefix}{plural(problem.count, 'value')} {effect}{conversion}")
+    summary = (
+        f"{prefix}{IGNORED}{plural(problem.count, 'record')} {conversion.removeprefix(IGNORED)}, as ksqlDB does; "
+        "semantics='standard' includes such records"
+    )
+    return problem.warning(summary) if problem.position else ResultWarning(summary, problem.count)
 
 
 def _abbreviated(value: SqlValue) -> str:

@@ -10,6 +10,7 @@ Version   Changes
 3         DATE + INTERVAL is a DATE or a TIMESTAMP instead of ANY.
           JSON values that a query does not change keep their bytes.
 4         Columns whose names differ only in case are distinct, and TIMESTAMPDIFF counts complete units.
+5         All sums of floating-point numbers over a table are exact, and DISTINCT keeps NULL in every query.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from streamlog.sql.parsing.tree_transforms import changed
 FIRST_SEMANTICS: Final = 1
 SECOND_SEMANTICS: Final = 2
 THIRD_SEMANTICS: Final = 3
-SEMANTICS: Final = 4
+FOURTH_SEMANTICS: Final = 4
+SEMANTICS: Final = 5
 """The version for new definitions, and for queries that are not stored."""
 
 

@@ -414,6 +414,7 @@ class Explain(Node, frozen=True):
     name: str | None = None
     kind: str | None = None
     """STREAM or TABLE, if the query is that of a CREATE statement."""
+    options: Options = ()
 
 
 class Print(Node, frozen=True):

@@ -85,8 +85,10 @@ def test_stored_group_by_of_an_untyped_date_resumes(cluster, monkeypatch):
     query = "SELECT d + INTERVAL 1 DAY AS due, COUNT(*) AS n FROM s GROUP BY d + INTERVAL 1 DAY"
     plan = planner.Planner.persistent_query
 
-    def as_second_version(self, text, query, parameters, before=None, kind=None):
-        return plan(self, text, query, parameters, before or planner.CatalogueEntry(None, semantics=2), kind)
+    def as_second_version(self, text, query, parameters, before=None, *others):
+        return plan(
+            self, text, query, parameters, before or planner.CatalogueEntry(None, semantics=2), *others
+        )
 
     with monkeypatch.context() as patch:
         patch.setattr(planner.Planner, "persistent_query", as_second_version)

@@ -54,6 +54,14 @@ def _nan_aware(choose: Callable[..., Any]) -> Any:
     return staticmethod(call)
 
 
+def as_double(number: Fraction) -> float:
+    """Return the nearest float, or an infinity if the number is too large for one."""
+    try:
+        return float(number)
+    except OverflowError:
+        return math.inf if number > 0 else -math.inf
+
+
 def _unordered(value: SqlValue) -> int:
     """Return the same sort key for all values, which then sort by their identities."""
     return 0
@@ -540,4 +548,4 @@ class RetractableMoments(Aggregate):
         if not n:
             return None
         centered = (n, x / n, y / n, xx - x * x / n, yy - y * y / n, xy - x * y / n)
-        return self._of.result([int(n), *[math.nan] * 5] if non_finite else list(map(float, centered)))
+        return self._of.result([int(n), *[math.nan] * 5] if non_finite else list(map(as_double, centered)))

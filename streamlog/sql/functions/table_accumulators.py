@@ -6,21 +6,35 @@ The `name` of each aggregate is part of the signature of stored state, and must 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from fractions import Fraction
 from math import fsum, inf, isfinite, nan
 from typing import Any
 
-from streamlog.sql.functions.accumulators import DecimalAverage
+from streamlog.sql.functions.accumulators import DecimalAverage, as_double
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import SqlValue
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.steps.aggregates import Aggregate, average
-from streamlog.streams.steps.aggregates.functions import _Average
+from streamlog.streams.steps.aggregates.functions import _Average, _minus, _plus, _total
+
+Term = float | str
+"""A part of a sum. A sum that is too large for a float is the text of a `Fraction`."""
 
 
-def exact_total(argument: Selector, type: SqlType, is_average: bool) -> Aggregate:
-    """Return a retractable sum or average for numbers of a type."""
-    if type.name == "DOUBLE":
-        return _DoubleTotal(argument, is_average)
+def exact_total(
+    argument: Selector, type: SqlType, is_average: bool, is_mixed: bool, is_zero_if_empty: bool
+) -> Aggregate:
+    """Return a retractable sum or average.
+
+    Args:
+        argument: The numbers.
+        type: Their type.
+        is_average: Whether the result is their average.
+        is_mixed: Whether they can be floats as well as exact numbers, because they are not declared.
+        is_zero_if_empty: Whether a sum that can have floats is 0 once all its values have been retracted.
+    """
+    if is_mixed or type.name == "DOUBLE":
+        return (_MixedTotal if is_mixed else _DoubleTotal)(argument, is_average, is_zero_if_empty)
     if type.name == "DECIMAL":
         return DecimalAverage(argument) if is_average else _CountedDecimalSum(argument)
     return average(argument) if is_average else _CountedSum(argument)
@@ -46,13 +60,14 @@ class _DoubleTotal(Aggregate):
     """A sum without rounding, so that retracting a large or infinite value does not lose the others.
 
     The state is the numbers of values, of NaNs, of positive and of negative infinities, followed by a few
-    floats whose exact sum is that of the finite values.
+    terms whose exact sum is that of the finite values; see `_terms`.
     """
 
     commutes = True
 
-    def __init__(self, argument: Selector, is_average: bool) -> None:
+    def __init__(self, argument: Selector, is_average: bool, is_zero_if_empty: bool) -> None:
         self.name, self._is_average = "average of rows" if is_average else "sum of rows", is_average
+        self._is_zero_if_empty = is_zero_if_empty
         super().__init__(argument)
 
     def gather(self, values: list[SqlValue]) -> list[Any]:
@@ -67,20 +82,62 @@ class _DoubleTotal(Aggregate):
         return [*counts, *_terms(state[4:] + partial[4:])]
 
     def remove(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
-        return self.join(state, [-term for term in partial])
+        return self.join(state, list(map(_negated, partial)))
 
-    def result(self, state: list[Any]) -> float | None:
-        count, nans, above, below, *terms = state
+    def result(self, state: list[Any]) -> SqlValue:
+        if not state[0]:
+            return 0.0 if self._is_zero_if_empty else None
+        return self._rounded(state[0], state[1:4], state[4:])
+
+    def _rounded(self, count: int, non_finite: Sequence[int], terms: Sequence[Term]) -> float:
+        nans, above, below = non_finite
+        if nans or above or below:
+            return nan if nans or (above and below) else inf if above else -inf
+        if str in map(type, terms):
+            return as_double(sum(map(Fraction, terms), Fraction()) / (count if self._is_average else 1))
+        return fsum(terms) / count if self._is_average else fsum(terms)  # type: ignore[arg-type]
+
+
+class _MixedTotal(_DoubleTotal):
+    """A total that is exact whenever none of its current values is a float.
+
+    The state is the number and the sum of the exact values, followed by the state for the floats.
+    """
+
+    def gather(self, values: list[SqlValue]) -> list[Any]:
+        exact = [value for value in values if type(value) is not float]
+        floats = [value for value in values if type(value) is float]
+        return [len(exact), _total(exact), *super().gather(floats)]
+
+    def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
+        if state is None:
+            return partial
+        return [state[0] + partial[0], _plus(state[1], partial[1]), *super().join(state[2:], partial[2:])]
+
+    def result(self, state: list[Any]) -> SqlValue:
+        count, total, floats = state[:3]
+        if floats:
+            return self._rounded(count + floats, state[3:6], [*state[6:], str(total)])
         if not count:
-            return None
-        total = nan if nans or (above and below) else inf if above else -inf if below else fsum(terms)
+            return 0 if self._is_zero_if_empty else None
         return total / count if self._is_average else total
 
 
-def _terms(values: Sequence[float]) -> list[float]:
-    """Return a few floats that have exactly the same sum as some finite ones."""
-    rest, terms = list(values), []
-    while total := fsum(rest):
-        terms.append(total)
-        rest.append(-total)
+def _negated(term: Any) -> Any:
+    return str(-Fraction(term)) if type(term) is str else _minus(0, term)
+
+
+def _terms(values: Sequence[Any]) -> list[Term]:
+    """Return a few terms that have exactly the same sum as some finite values or other terms."""
+    rest, terms = list(values), list[Term]()
+    try:
+        while total := fsum(rest):
+            terms.append(total)
+            rest.append(-total)
+    except (OverflowError, TypeError):
+        exact, terms = sum(map(Fraction, values), Fraction()), []
+        while exact and isfinite(total := as_double(exact)):
+            terms.append(total)
+            exact -= Fraction(total)
+        return [str(exact)] if exact else terms
     return terms

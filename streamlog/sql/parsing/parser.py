@@ -348,11 +348,13 @@ class _Parser(QueryParser):
             return Explain(None, self._topic_name("SELECT, or a query's name"), at=word.at, width=word.width)
         statement = self._statement()
         kind = statement.kind if isinstance(statement, CreateAs) else None
+        options: Options = ()
         if isinstance(statement, (CreateAs, InsertQuery)):
+            options = statement.options
             statement = statement.query
         if not isinstance(statement, Query):
             raise error_at(self._text, begin.at, begin.width, "this statement has no query to explain")
-        return Explain(statement, kind=kind, at=word.at, width=word.width)
+        return Explain(statement, kind=kind, options=options, at=word.at, width=word.width)
 
     def _print(self, word: Token) -> Statement:
         topic = self._string() if self._word.kind == "text" else self._topic_name("a topic")

@@ -23,7 +23,11 @@ from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
 from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, side_of, with_key_checks
+from streamlog.sql.persistent.common.join_keys import check_windowed_keys
+from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
+from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.nested.query import NestedQuery
+from streamlog.sql.persistent.simple.join_plan import JoinPlan
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, with_semantics
@@ -118,20 +122,48 @@ class Planner:
         parameters: Parameters,
         before: CatalogueEntry | None = None,
         kind: str | None = None,
+        rules: str | None = None,
     ) -> Continuous:
-        """Plan and validate a query that runs continuously.
+        """Plan and validate a new query that runs continuously.
 
         Args:
             text: The SQL text, for error positions.
             query: The parsed query.
             parameters: The values of the `?` placeholders.
-            before: The catalogue entry that the query belongs to or replaces. Its inferred schemas are
-                reused.
+            before: The catalogue entry that the query replaces. Its inferred schemas are reused.
             kind: "STREAM" or "TABLE", if the query is to fill one.
+            rules: The value of the property `semantics`. Without it, the form of the query decides.
 
         Raises:
             SqlError: The query is invalid.
         """
+        keeps_standard = before is not None and before.rules == STANDARD
+        persistent = self._plan(
+            text, query, parameters, before, kind, rules or (STANDARD if keeps_standard else None)
+        )
+        # Earlier releases stored queries that these checks reject, and those queries must still run.
+        if isinstance(persistent, SimpleQuery):
+            persistent.check_volatile_calls(is_stored=kind is not None)
+        if rules == STANDARD and (call := clock_in_condition(query)) is not None:
+            raise error_at(text, call.at, call.width, never_expires(call))
+        if rules != STANDARD and not keeps_standard:
+            check_windowed_keys(text, query, self._is_windowed_stream)
+        return persistent
+
+    def _is_windowed_stream(self, source: syntax.TableReference) -> bool:
+        entry = self._catalogue.find(source.name) if source.name and source.query is None else None
+        known = None if entry is None or entry.create is None else entry.declared
+        return known is not None and known.kind == "STREAM" and known.keys.window_ms is not None
+
+    def _plan(
+        self,
+        text: str,
+        query: syntax.Query,
+        parameters: Parameters,
+        before: CatalogueEntry | None,
+        kind: str | None,
+        rules: str | None,
+    ) -> Continuous:
         if before is not None:
             query = with_semantics(query, before.semantics)
         nodes = sources_of(query)
@@ -155,15 +187,24 @@ class Planner:
             find_other_spellings(text, source, query)
             find_fractions(source, query)
 
+        semantics = SEMANTICS if before is None else before.semantics
+
         def plan() -> Continuous:
-            flat = None if is_nested else self._flat(text, query, sides, parameters)
-            if flat is not None:
-                return flat
-            if before is not None and before.semantics == FIRST_SEMANTICS:
+            obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
+            if rules != STANDARD and not is_nested:
+                flat = _as_flat(query, sides, parameters)
+                joins = JoinPlan(text, flat.joins, sides, parameters)
+                if (obstacle := joins.obstacle) is None:
+                    rows = JoinedSources(text, joins, parameters) if flat.joins else SingleSource(sides[0])
+                    return SimpleQuery(text, flat, rows, parameters, semantics)
+            if rules == KSQLDB:
+                message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
+                raise error_at(text, query.at, query.width, message)
+            if before is not None and semantics == FIRST_SEMANTICS:
                 message = f"{before.name} was created by an earlier version; DROP it to give it a query of this form"
                 raise error_at(text, query.at, query.width, message)
             return NestedQuery(
-                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters
+                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters, semantics
             )
 
         try:
@@ -173,7 +214,6 @@ class Planner:
             if before is None or not sum(source.look_at_all() for source in sources):
                 raise
             persistent = plan()
-        persistent.semantics = SEMANTICS if before is None else before.semantics
         persistent.respelled = sorted({side.source.name for side in sides if side.respells_keys})
         persistent.found = {
             side.source.name: as_text(found) for side in sides if (found := side.source.found)
@@ -186,25 +226,6 @@ class Planner:
         side, entry = side_of(node, *self._found(text, node, before), query), self._catalogue.find(node.name)
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
 
-    def _flat(
-        self, text: str, query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters
-    ) -> SimpleQuery | None:
-        """Plan a query without subqueries, or return None if it has a join that only `NestedQuery` can run."""
-        tables = [side.source for side in sides]
-        if tables[0].semantics != FIRST_SEMANTICS:
-            query = with_precedence(query, [side.name for side in sides], tables)
-        query = _with_grace(with_cell_text(query, tables, parameters), sides)
-        if not query.joins:
-            return SimpleQuery(text, query, SingleSource(sides[0]), parameters, tables[0].semantics)
-        try:
-            joined = JoinedSources(text, query.joins, sides, parameters)
-            joined.flow(Streams(self._cluster, "check"), [], keeps=False)
-        except SqlError:
-            if tables[0].semantics == FIRST_SEMANTICS:
-                raise
-            return None
-        return SimpleQuery(text, query, joined, parameters, tables[0].semantics)
-
     def query(self, entry: CatalogueEntry) -> Continuous:
         """Plan the query of a catalogue entry, which must have one.
 
@@ -212,7 +233,7 @@ class Planner:
             SqlError: The query is invalid.
         """
         kind = self._target(entry).kind
-        return self.persistent_query(entry.query or "", query_of(entry), entry.parameters, entry, kind)
+        return self._plan(entry.query or "", query_of(entry), entry.parameters, entry, kind, entry.rules)
 
     def application(self, entry: CatalogueEntry) -> Streams:
         """Build the application for the query of a catalogue entry."""
@@ -281,6 +302,14 @@ class Planner:
         return list(found.values())
 
 
+def _as_flat(query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters) -> syntax.Query:
+    """Return a query without subqueries as it must be written for the columns of its sources."""
+    tables = [side.source for side in sides]
+    if tables[0].semantics != FIRST_SEMANTICS:
+        query = with_precedence(query, [side.name for side in sides], tables)
+    return _with_grace(with_cell_text(query, tables, parameters), sides)
+
+
 def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Query:
     """Give the window and joins of a flat query the grace period of the statement, or of its sources' watermarks."""
     delays = [side.grace_ms for side in sides if not side.is_table]
@@ -296,11 +325,12 @@ def _with_grace(query: syntax.Query, sides: Sequence[QuerySource]) -> syntax.Que
 
 def query_of(entry: CatalogueEntry) -> syntax.Query:
     """Return the parsed query of a catalogue entry, which must have one."""
-    return _parsed(entry.query or "")
+    return parsed_query(entry.query or "")
 
 
 @lru_cache(1024)
-def _parsed(text: str) -> syntax.Query:
+def parsed_query(text: str) -> syntax.Query:
+    """Parse the text of a stored query."""
     (query,) = parse(text)
     assert isinstance(query, syntax.Query)
     return query

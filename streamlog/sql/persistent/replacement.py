@@ -38,6 +38,13 @@ def check_upgrade(
         reject(f"{statement.name} is a {old_target.kind.lower()} that no query fills")
     if (old_target.topic, old_target.value_format) != (new_target.topic, new_target.value_format):
         reject(f"{statement.name} is stored in the topic {old_target.topic}, as {old_target.value_format}")
+    queries = [context.planner.query(entry) for entry in (before, after)]
+    if queries[0].rules != queries[1].rules and (
+        old_target.kind == "TABLE" or old_target.keys != new_target.keys
+    ):
+        reject(
+            f"the existing rows have semantics={queries[0].rules!r}, and the new query has {queries[1].rules!r}"
+        )
     columns = {name.upper(): type for name, type in (new_target.columns or {}).items()}
     for name, type in (old_target.columns or {}).items():
         found = columns.get(name.upper())
@@ -49,10 +56,7 @@ def check_upgrade(
         reject(
             f"the query of {statement.name} must keep reading {', '.join(sorted(topics_read(old.program)))}"
         )
-    states = [
-        query.state if isinstance(query := context.planner.query(entry), NestedQuery) else None
-        for entry in (before, after)
-    ]
+    states = [query.state if isinstance(query, NestedQuery) else None for query in queries]
     if definitions_of(old.program) != definitions_of(new.program) or states[0] != states[1]:
         reject(
             "the existing state is incompatible with different groups, windows, aggregates or joins, and with "

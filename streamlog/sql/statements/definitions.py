@@ -21,6 +21,7 @@ from streamlog.sql.persistent.catalogue.declaration_checks import check_options,
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of
+from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, query_of, sources_of, spelled
@@ -80,10 +81,10 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)  # Parse it on its own, as it will be when loaded from the catalogue.
     assert isinstance(query, syntax.Query)
-    persistent = context.planner.persistent_query(made.text, query, values, before, made.kind)
-    kind = made.kind
+    rules, others = split_rules(text, made, made.options)
+    persistent = context.planner.persistent_query(made.text, query, values, before, made.kind, rules)
     _check_kind(text, made, persistent)
-    policy, others = split_policy(text, made, made.options)
+    policy, others = split_policy(text, made, others)
     options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
@@ -100,7 +101,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     selected = [column for column in columns if column in keys]
     if selected != keys:
         options["key_order"] = ",".join(str(selected.index(key) + 1) for key in keys)
-    written = create_text(kind, name, columns, keys, topic, **options)
+    written = create_text(made.kind, name, columns, keys, topic, **options)
     known = declared_in(written, persistent.semantics)
     check_options(text, replace(made, options=others), known)
     persistent.application(context.cluster, name, known)  # Validate the query before storing it.
@@ -113,6 +114,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         name=name,
         semantics=persistent.semantics,
         respelled=persistent.respelled,
+        rules=persistent.rules,
     )
     context.set_policy(text, made, entry, policy)
     if before is not None:
@@ -124,7 +126,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         context.pause(before)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
-    message = f"{'created' if before is None else 'replaced'} {kind.lower()} {made.name}; its query runs"
+    message = f"{'created' if before is None else 'replaced'} {made.kind.lower()} {made.name}; its query runs"
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
         message += ". Its join keeps rows indefinitely; limit that with a time range or RETENTION"
     return done(message)
@@ -162,7 +164,8 @@ def _declare_keys(
                 options["window_size"] = f"{window.size_ms} MILLISECONDS"
         return persistent.keys(context.cluster, is_strict)
     if "null_keys" in options:
-        raise error_at(text, made.at, made.width, "null_keys is not supported in a nested query; use WHERE")
+        message = "null_keys is not supported in a nested query or with semantics='standard'; use WHERE"
+        raise error_at(text, made.at, made.width, message)
     keys, in_value = persistent.key_layout(made.kind == "TABLE", is_strict or "key_format" in options)
     if in_value is not None:
         options["key"] = in_value

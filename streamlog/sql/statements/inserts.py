@@ -14,6 +14,7 @@ from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, 
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
@@ -93,7 +94,8 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)
     assert isinstance(query, syntax.Query)
-    persistent = context.planner.persistent_query(made.text, query, values, kind=target.kind)
+    rules, options = split_rules(text, made, made.options)
+    persistent = context.planner.persistent_query(made.text, query, values, kind=target.kind, rules=rules)
     wanted = len(target.order)
     is_grouped = isinstance(persistent, SimpleQuery) and persistent.plan.is_grouped
     if len(persistent.columns) != wanted or is_grouped:
@@ -115,7 +117,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         raise error_at(made.text, by.at, by.width, message)
     refuse_loop(context, text, made, target.topic, persistent)
     persistent.application(context.cluster, "check", target, inserts=True)
-    policy, options = split_policy(text, made, made.options)
+    policy, options = split_policy(text, made, options)
     name = insert_query_name(context, text, made, options)
     query_text = expanded(made.text, persistent.expansions)
     entry = CatalogueEntry(
@@ -127,6 +129,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         name=name,
         semantics=persistent.semantics,
         respelled=persistent.respelled,
+        rules=persistent.rules,
     )
     context.set_policy(text, made, entry, policy)
     context.catalogue.put(name, entry)

@@ -15,6 +15,8 @@ from streamlog.sql import syntax
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
+from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
+from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
 from streamlog.sql.persistent.planner import spelled
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
@@ -77,7 +79,7 @@ def insert_query_name(
     entries = context.catalogue.entries()
     for option, _ in options:
         if option != "query_id":
-            raise _unknown_option(text, statement, option, ("query_id", *OPTIONS))
+            raise _unknown_option(text, statement, option, ("query_id", RULES_OPTION, *OPTIONS))
     if not options:
         names = (f"insert-{statement.name}-{number}" for number in count(1))
         return next(name for name in names if name.upper() not in entries)
@@ -111,14 +113,24 @@ def find_query(context: Context, text: str, node: syntax.Node, name: str) -> Cat
 
 
 def explain(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
-    """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning."""
+    """Execute EXPLAIN, which lists a query's steps, state topics and repartitioning, and then its rules."""
     statement = part.statement
     assert isinstance(statement, syntax.Explain)
     if statement.query is None:
-        app = context.planner.application(find_query(context, text, statement, statement.name or ""))
+        entry = find_query(context, text, statement, statement.name or "")
+        persistent, app = context.planner.query(entry), context.planner.application(entry)
     else:
-        persistent = context.planner.persistent_query(text, statement.query, parameters, kind=statement.kind)
+        rules, _ = split_rules(text, statement, statement.options)
+        persistent = context.planner.persistent_query(
+            text, statement.query, parameters, kind=statement.kind, rules=rules
+        )
         kind = "TABLE" if persistent.is_table else "STREAM"
         target = declared_in(create_text(kind, "result", persistent.columns, [], "result"))
         app = persistent.application(context.cluster, "explain", target)
-    return Rows(["plan"], [[line] for line in str(app.describe()).splitlines()])
+    lines = [
+        *str(app.describe()).splitlines(),
+        f"planner: {PLANNERS[persistent.rules]}",
+        f"semantics: {persistent.rules}",
+        *(f"  {rule}" for rule in persistent.departures),
+    ]
+    return Rows(["plan"], [[line] for line in lines])

@@ -149,6 +149,9 @@ class Faults:
     def miss(self, count: int) -> None:
         """Take note of input records that were deleted before they were read. The consumer has logged them."""
 
+    def leave_ungrouped(self, count: int) -> None:
+        """Take note of new rows that an aggregation ignores because their group is None."""
+
     def drop(self, count: int) -> None:
         self.dropped += count
 

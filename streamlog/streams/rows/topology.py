@@ -30,6 +30,7 @@ from streamlog.streams.rows.typedefs import AnyStore
 
 if TYPE_CHECKING:
     from streamlog.client.state_store import StateStore
+    from streamlog.columns import Columns
     from streamlog.streams.rows.event_time import TimeRule
     from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
@@ -173,6 +174,8 @@ class SourceNode(Node):
     """A step that reads an input topic."""
 
     time_rule: TimeRule | None = None
+    inspect: Callable[[Columns], None] | None = None
+    """Receives the records of each batch before any step does."""
     drives_time = False
     """Whether the stream time of later steps follows this input even if none of its records reach them."""
 

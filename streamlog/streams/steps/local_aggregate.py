@@ -223,6 +223,7 @@ class LocalAggregate:
     def _drop(self, count: int) -> None:
         """Count rows that have no key."""
         self._task.faults.drop(count)
+        self._task.faults.leave_ungrouped(count)
 
     def _add_singles(self, keys: list[Any], columns: Columns, rows: RowBatch) -> None:
         spec, windows = self._spec, self._spec.windows
@@ -286,6 +287,7 @@ class LocalTableAggregate(LocalAggregate):
         super().__init__(spec, task, node, store, emits_each)
         self._is_by_row = emits_each or not spec.aggregates.commutes
         self._retracted: dict[int | None, WindowRows] = {}
+        self._is_adding = True
 
     def add(self, rows: RowBatch) -> None:
         singles: list[RowPartial] = []
@@ -293,6 +295,7 @@ class LocalTableAggregate(LocalAggregate):
         for values, is_new in ((rows.olds or [], False), (rows.shown, True)):
             if not values:
                 continue
+            self._is_adding = is_new
             keys, columns, some = self._columns(rows.with_values(values), *others)
             if not len(some):
                 continue
@@ -323,6 +326,8 @@ class LocalTableAggregate(LocalAggregate):
 
     def _drop(self, count: int) -> None:
         """Ignore rows that are in no group. They are not records that were dropped."""
+        if self._is_adding:
+            self._task.faults.leave_ungrouped(count)
 
     def _starts(self, rows: RowBatch, computed: list[int] | None) -> list[int] | None:
         """Return the start of each row's window, or None if there are no windows."""

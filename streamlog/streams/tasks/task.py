@@ -276,6 +276,8 @@ class Task:
             culprits = frozenset(judged)
             for node in self.plan.sources[columns.topic]:
                 own, skipped = rows, culprits
+                if isinstance(node, SourceNode) and node.inspect is not None:
+                    node.inspect(columns)
                 if isinstance(node, SourceNode) and (rule := node.time_rule) is not None:
                     is_extracted = event_times is not None and rule == self._timing.rules[columns.topic]
                     times, errors = (

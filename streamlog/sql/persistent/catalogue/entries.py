@@ -65,6 +65,8 @@ class CatalogueEntry(msgspec.Struct):
     """The definition of a type alias from CREATE TYPE."""
     respelled: list[str] = []
     """The source topics whose keys the query rewrites, because some had other spellings when it was created."""
+    rules: str | None = None
+    """The query's rules, and with them its planner; see `common.rules`. If None, the form of the query decides."""
 
     @property
     def declared(self) -> Declaration:

@@ -90,6 +90,7 @@ class StepContext(msgspec.Struct, frozen=True):
     """The lifetime, after its last change, of state that never becomes obsolete. None means indefinitely."""
     is_final: bool = False
     """Whether the statement has EMIT FINAL."""
+    semantics: int = SEMANTICS
 
     def expressions(self, *shapes: RowSchema) -> ExpressionEvaluator:
         """Return the name resolution and type checks for the columns of some shapes."""
@@ -98,7 +99,7 @@ class StepContext(msgspec.Struct, frozen=True):
 
     def rows(self, shape: RowSchema) -> RowExpressions:
         """Return a compiler of expressions over rows of one shape."""
-        return RowExpressions(self.text, self.expressions(shape), shape, self.parameters, SEMANTICS)
+        return RowExpressions(self.text, self.expressions(shape), shape, self.parameters, self.semantics)
 
     def error(self, node: syntax.Node, message: str) -> SqlError:
         return error_at(self.text, node.at, node.width, message)

@@ -19,11 +19,12 @@ from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.table_accumulators import exact_total
-from streamlog.sql.functions.types import DECIMAL, SqlType, text_of
+from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of
 from streamlog.sql.parsing.tree_transforms import shape
-from streamlog.sql.persistent.catalogue.keys import KeyLayout
+from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
+from streamlog.sql.semantics import FOURTH_SEMANTICS
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import has_none
@@ -77,7 +78,7 @@ class GroupStates:
             window: The WINDOW clause.
             stored: The grouping values to keep in the state, by position.
             is_table: Whether rows can be retracted.
-            is_standard: Whether SUM and AVG over a table must forget a retracted value completely.
+            is_standard: Whether a SUM is NULL again, rather than 0, once all its values have been retracted.
         """
         self._rows, self._is_table, self._is_standard = rows, is_table, is_standard
         self._folds = [fold for fold, _ in folds]
@@ -116,8 +117,11 @@ class GroupStates:
         given = list(map(self._argument, fold.arguments))
         is_exact = needs_values(about, types)
         takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
+        is_new = self._rows.semantics > FOURTH_SEMANTICS
+        is_mixed = is_new and (types[0].may_have_fractions or types[0].name == ANY)
+        has_floats = is_mixed or (is_new and types[0].name == "DOUBLE")
         has_own_state = self._is_table and (
-            is_sorted(fold) or (self._is_standard and about.name in ("SUM", "AVG"))
+            is_sorted(fold) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))
         )
         """Whether the state is new enough to hold values of any type."""
 
@@ -145,7 +149,10 @@ class GroupStates:
         if self._is_table and about.for_tables is not None:  # JSON can represent the states of these.
             return about.for_tables(selector, *fold.constants)
         if has_own_state and not is_sorted(fold):
-            return exact_total(selector, types[0], is_average=about.name == "AVG")
+            is_average = about.name == "AVG"
+            return exact_total(
+                selector, types[0], is_average, is_mixed, not (is_average or self._is_standard)
+            )
         made = about.make(selector, *fold.constants)
         return ExactFold(made, selector, types) if is_exact and not has_own_state else made
 
@@ -158,9 +165,14 @@ class GroupStates:
             parts.append(1)  # This only marks the group as present; streams never decrement it.
         return parts[0] if self.aggregates.is_single else parts
 
-    def key_columns(self, keys: Sequence[bytes | None], used: Collection[str]) -> Block:
+    def key_columns(self, keys: Sequence[Any], used: Collection[str]) -> Block:
         """Return the grouping values and window bounds among `used` that are read from record keys."""
-        return self._keys.read(keys, [name for name in used if name not in self._stored])
+        names = [name for name in used if name not in self._stored]
+        if len(self._keys.columns) != 1 or "group 0" not in names or NULL_KEY not in b"".join(keys):
+            return self._keys.read(keys, names)
+        found = self._keys.read([key.removeprefix(NULL_KEY) for key in keys], names)
+        pairs = zip(keys, found["group 0"], strict=True)
+        return found | {"group 0": [None if key.startswith(NULL_KEY) else value for key, value in pairs]}
 
     def state_columns(self, states: list[AggregateState], used: Collection[str]) -> Block:
         """Return the other columns among `used`, given the states."""
@@ -179,6 +191,16 @@ class GroupStates:
     def row_counts(self, states: list[AggregateState]) -> Column:
         """Return the number of rows in each group."""
         return self.aggregates.as_columns(states)[self.counter]
+
+
+def with_null_key(key: StreamExpression) -> StreamExpression:
+    """Give NULL a record key, so that it forms a group."""
+
+    def compute(rows: list[Any]) -> list[Any]:
+        column = key.compute(rows)
+        return [NULL_KEY if value is None else value for value in column] if has_none(column) else column
+
+    return StreamExpression(repr(key), compute)
 
 
 def is_decimal_average(fold: AggregateCall) -> bool:

@@ -18,7 +18,7 @@ import msgspec
 
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
-from streamlog.sql.conversions import MISREAD, report_nulls
+from streamlog.sql.conversions import IGNORED, MISREAD, report_nulls
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
@@ -30,10 +30,11 @@ from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
-from streamlog.streams.rows.topology import plain_name
+from streamlog.streams.rows.topology import SourceNode, plain_name
 from streamlog.streams.steps.processor import batches
 
 if TYPE_CHECKING:
+    from streamlog.columns import Columns
     from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.declarations import Declaration
     from streamlog.streams.app import Streams
@@ -163,7 +164,7 @@ class SingleSource:
     """The input of a query that has only one source."""
 
     def __init__(self, side: QuerySource) -> None:
-        self._side = side
+        self._side, self.sides = side, [side]
         self.table = side.source
         self.is_table = side.is_table
         self.partitions = side.source.partitions
@@ -241,6 +242,24 @@ def flow_of(
             app.program.table_stores[store] = source.name
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
     return RowFlow(of, shape, side.is_table, keys, None if moves else source.partitions)
+
+
+def count_tombstones(flow: RowFlow, sides: Sequence[QuerySource]) -> None:
+    """Report the tombstones in the streams among some sources as ignored."""
+    streams = {side.source.name for side in sides if side.has_values and not side.is_table}
+    for node in flow.of.program.topology.nodes:
+        if isinstance(node, SourceNode) and node.topic in streams:
+            streams.remove(node.topic)  # A self-join reads each record twice.
+            node.inspect = _report_tombstones
+
+
+def _report_tombstones(columns: Columns) -> None:
+    values = columns.values or []
+    if has_none(values):
+        index = values.index(None)
+        key = columns.keys[index] if columns.keys else None
+        position = columns.topic, columns.partition, columns.offsets[index]
+        report_nulls(f"{IGNORED}without a value (tombstones)", values.count(None), key, position)
 
 
 def _needs_plain_keys(side: QuerySource, is_joined: bool) -> bool:

@@ -107,7 +107,7 @@ class RowExpressions:
         parameters: Parameters,
         semantics: int = FIRST_SEMANTICS,
     ) -> None:
-        self._semantics = semantics
+        self.semantics = semantics
         self._text, self._expressions, self._shape, self._parameters = text, expressions, shape, parameters
 
     def of(self, expression: syntax.Expression) -> StreamExpression:
@@ -139,7 +139,7 @@ class RowExpressions:
 
     def _part_of_key(self, expression: syntax.Expression) -> Compute:
         compute = self._storable(expression)
-        if self._semantics == FIRST_SEMANTICS or self._expressions.check(expression).type.name != "DOUBLE":
+        if self.semantics == FIRST_SEMANTICS or self._expressions.check(expression).type.name != "DOUBLE":
             return compute
         # -0.0 equals 0.0, but would be a different key.
         return lambda rows: [value + 0.0 if type(value) is float else value for value in compute(rows)]
@@ -148,7 +148,7 @@ class RowExpressions:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
             return lambda rows: _fitted(compute(rows), type)
-        if self._semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
+        if self.semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
             # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
             return lambda rows: _finite(storable(conformed(compute(rows), type)))
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))

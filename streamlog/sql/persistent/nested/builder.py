@@ -19,6 +19,7 @@ from streamlog.sql import syntax
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import GRACE_MS, RankSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.inputs import flow_of
+from streamlog.sql.persistent.common.volatility import check_repeatable
 from streamlog.sql.persistent.nested import stateless_steps
 from streamlog.sql.persistent.nested.group_strategy import grouped, grouped_by_window, windows_of
 from streamlog.sql.persistent.nested.join_strategy import joined
@@ -37,7 +38,6 @@ from streamlog.sql.persistent.nested.relations import (
     is_processing_time,
     names_in,
     signature,
-    volatile_call,
 )
 from streamlog.sql.persistent.nested.time_ranges import closing, range_of
 from streamlog.sql.persistent.nested.top_n import distinct, rank
@@ -132,12 +132,8 @@ class FlowBuilder:
     ) -> RowFlow:
         """Return the flow of an input that some expressions are evaluated on."""
         flow = self._flow(relation.inputs[number])
-        if flow.is_table and (call := volatile_call(*expressions)) is not None:
-            message = (
-                f"{call.name}() cannot be applied to rows that change, except in the outermost SELECT list, "
-                "because it would not give the same value when a row is retracted"
-            )
-            raise self._step.error(call, message)
+        if flow.is_table:
+            check_repeatable(self._step.text, expressions)
         return flow
 
     def _named(self, kind: str) -> StepContext:

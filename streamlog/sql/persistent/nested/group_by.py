@@ -13,10 +13,15 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import TEMPORAL, SqlType
-from streamlog.sql.persistent.catalogue.keys import IN_KEYS, NULL_KEY
+from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.exact_aggregates import read_back
 from streamlog.sql.persistent.common.flows import GroupSpec, RowFlow, StepContext, shape_of
-from streamlog.sql.persistent.common.group_states import GroupStates, is_decimal_average, retraction_error
+from streamlog.sql.persistent.common.group_states import (
+    GroupStates,
+    is_decimal_average,
+    retraction_error,
+    with_null_key,
+)
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema, StreamExpression
 from streamlog.sql.persistent.common.windows import windows_of
 from streamlog.sql.typedefs import Block
@@ -83,7 +88,7 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
         if is_decimal_average(fold) or (is_unsure(fold.arguments) and not fold.about.name.startswith("COUNT"))
     ]
     shape = shape_of(spec.columns, unsure)
-    results = _Results(states, shape, len(spec.keys) == 1, has_hidden_windows=start is not None)
+    results = _Results(states, shape, has_hidden_windows=start is not None)
     node = program.add(
         Node("rows", [node], results.open, asks=[VALUES], passes=[OLDS, EACH], is_table=not is_final)
     )
@@ -119,11 +124,9 @@ def _key(
         column = (
             parts[0](some) if len(parts) == 1 else list(zip(*(part(some) for part in parts), strict=True))
         )
-        if not are_plain:
-            column = written_keys(column)
-        return [NULL_KEY if value is None else value for value in column] if has_none(column) else column
+        return column if are_plain else written_keys(column)
 
-    return StreamExpression(repr(rows.key(keys)), compute)
+    return with_null_key(StreamExpression(repr(rows.key(keys)), compute))
 
 
 def _spread(flow: RowFlow, spec: GroupSpec) -> tuple[frozenset[str], ...] | None:
@@ -168,11 +171,9 @@ def _windows(
 class _Results:
     """The step that converts the keys and states of groups to rows."""
 
-    def __init__(
-        self, states: GroupStates, shape: RowSchema, has_null_key: bool, has_hidden_windows: bool
-    ) -> None:
+    def __init__(self, states: GroupStates, shape: RowSchema, has_hidden_windows: bool) -> None:
         self._states, self._shape = states, shape
-        self._has_null_key, self._has_hidden_windows = has_null_key, has_hidden_windows
+        self._has_hidden_windows = has_hidden_windows
 
     def open(self, task: Task) -> Operate:
         return self
@@ -187,22 +188,10 @@ class _Results:
         keys = rows.keys
         if self._has_hidden_windows:
             keys = [(key or b"").rpartition(WINDOW_MARK)[0] for key in keys]
-        make = self._maker(self._key_columns(keys))
+        make = self._maker(self._states.key_columns(keys, self._shape.columns))
         return RowBatch(
             keys, make(rows.shown), None, rows.timestamps, rows.order, rows.olds and make(rows.olds)
         )
-
-    def _key_columns(self, keys: list[Any]) -> Block:
-        names = list(self._shape.columns)
-        if not self._has_null_key or NULL_KEY not in b"".join(keys):
-            return self._states.key_columns(keys, names)
-        is_null = [key.startswith(NULL_KEY) for key in keys]
-        found = self._states.key_columns([key.removeprefix(NULL_KEY) for key in keys], names)
-        if "group 0" in found:
-            found["group 0"] = [
-                None if null else value for null, value in zip(is_null, found["group 0"], strict=True)
-            ]
-        return found
 
     def _maker(self, from_keys: Block) -> Callable[[list[Any]], list[Any]]:
         """Return a function that creates the rows for some states of the same groups."""

@@ -8,22 +8,21 @@ anything else                                             a regular join, which 
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from typing import Final
 
 from msgspec.structs import replace
 
-from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
-from streamlog.sql.functions.types import ANY
+from streamlog.sql.functions.types import DOUBLE, TIMESTAMP, SqlType
+from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import JoinSpec, RowFlow, StepContext
+from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
 from streamlog.sql.persistent.nested.joins import join
 from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
 from streamlog.sql.persistent.nested.stateless_steps import compact
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
 
-_MIRRORED: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
 """A condition, and its operands from the left and from the right side."""
 
@@ -41,22 +40,23 @@ def joined(
         message = "FOR SYSTEM_TIME AS OF requires a stream before JOIN, but the rows there can change"
         raise step.error(clause.source.as_of, message)
     if tables[0] is not None and not right.is_table:
-        left, right, kind, tables = right, left, _MIRRORED[kind], tables[::-1]
+        left, right, kind, tables = right, left, MIRRORED_KINDS[kind], tables[::-1]
     table = None if left.is_table else tables[1]
     used = {*names, *names_in(*relation.conditions)}
     left = compact(step, left, used.intersection(left.shape.columns))
     if table is None:  # A projection of a table would need a store of its own.
         right = compact(step, right, used.intersection(right.shape.columns))
     scope = step.expressions(left.shape, right.shape)
-    equalities, mismatched = _equalities(step, relation.conditions, left, right, scope)
-    if mismatched and len(equalities) < (1 if table is None else len(right.key_columns)):
-        raise mismatched[0]
+    equalities, mismatched = _equalities(relation.conditions, left, right, scope)
+    if len(equalities) < (1 if table is None else len(right.key_columns)):
+        equalities += [_converted(step, equality, scope, table is not None) for equality in mismatched]
     if table is not None:
         equalities = _key_of(step, clause, kind, table, right, equalities)
     rest = [
         condition
         for condition in relation.conditions
         if not any(condition is equality[0] for equality in equalities)
+        or any(condition is equality[0] for equality in mismatched)
     ]
     times = JoinTimes(relation.conditions, (left, right), scope)
     grace_ms = max(left.grace_ms, right.grace_ms) if clause.grace_ms is None else clause.grace_ms
@@ -79,31 +79,38 @@ def joined(
 
 
 def _equalities(
-    step: StepContext,
-    conditions: Sequence[syntax.Expression],
-    left: RowFlow,
-    right: RowFlow,
-    scope: ExpressionEvaluator,
-) -> tuple[list[_Equality], list[SqlError]]:
-    """Return the conditions that can be join keys, and an error for each that cannot because of its types."""
+    conditions: Sequence[syntax.Expression], left: RowFlow, right: RowFlow, scope: ExpressionEvaluator
+) -> tuple[list[_Equality], list[_Equality]]:
+    """Return the conditions whose operands can be join keys, and those whose operands need a conversion."""
     found: list[_Equality] = []
-    mismatched = []
+    mismatched: list[_Equality] = []
     for condition in conditions:
         if not isinstance(condition, syntax.Binary) or condition.operator != "=":
             continue
         for first, second in ((condition.left, condition.right), (condition.right, condition.left)):
             own, other = names_in(first), names_in(second)
             if own and other and own <= left.shape.columns.keys() and other <= right.shape.columns.keys():
-                types = scope.check(first).type, scope.check(second).type
-                kinds = {"BIGINT" if type.name == "INTEGER" else type.name for type in types}
-                is_text = "STRING" in kinds and any(type.is_from_text for type in types)
-                if types[0].scale == types[1].scale if len(kinds) == 1 else ANY in kinds or is_text:
-                    found.append((condition, first, second))
-                else:  # The keys 7.5 and 7.50 differ, and so do 7 and 7.0.
-                    mismatched.append(
-                        step.error(condition, f"cannot join {types[0]} with {types[1]}; CAST one of them")
-                    )
+                is_key = have_equal_keys(scope.check(first).type, scope.check(second).type)
+                (found if is_key else mismatched).append((condition, first, second))
     return found, mismatched
+
+
+def _converted(
+    step: StepContext, equality: _Equality, scope: ExpressionEvaluator, is_lookup: bool
+) -> _Equality:
+    """Convert the operands to one type. That can round them, so the condition must still be applied to each pair."""
+    condition, first, second = equality
+    left, right = scope.check(first).type, scope.check(second).type
+    is_time = {left.name, right.name} == {"DATE", "TIMESTAMP"}
+    if not is_time and not (left.is_number and right.is_number):
+        raise step.error(condition, f"cannot join {left} with {right}; CAST one of them")
+    common = right if is_lookup else TIMESTAMP if is_time else DOUBLE
+
+    def cast(operand: syntax.Expression, type: SqlType) -> syntax.Expression:
+        place = {"at": operand.at, "width": operand.width}
+        return operand if type == common else syntax.Cast(operand, parse_type(str(common)), **place)
+
+    return condition, cast(first, left), cast(second, right)
 
 
 def _key_of(

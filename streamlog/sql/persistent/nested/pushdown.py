@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
+from streamlog.sql.persistent.common.volatility import volatile_call
 from streamlog.sql.persistent.nested.relations import (
     RANKS,
     WINDOW_TYPES,
@@ -29,7 +30,6 @@ from streamlog.sql.persistent.nested.relations import (
     filtered,
     names_in,
     substituted,
-    volatile_call,
 )
 from streamlog.sql.typedefs import Parameters
 

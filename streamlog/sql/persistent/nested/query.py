@@ -9,7 +9,7 @@ no selected columns do, as after a join of many rows with many, the keys have no
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from streamlog.sql import syntax
@@ -20,6 +20,7 @@ from streamlog.sql.persistent.common.flows import RowFlow, StepContext, updating
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.outputs import encoded_key, for_type, serialized, write_results
 from streamlog.sql.persistent.common.row_expressions import StreamExpression
+from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.nested.builder import FlowBuilder
 from streamlog.sql.persistent.nested.pushdown import Pushdown
 from streamlog.sql.persistent.nested.relations import (
@@ -32,7 +33,6 @@ from streamlog.sql.persistent.nested.relations import (
     signature,
 )
 from streamlog.sql.persistent.nested.translator import QueryTranslator
-from streamlog.sql.semantics import SEMANTICS
 from streamlog.sql.typedefs import Fingerprint, Parameters
 from streamlog.streams.app import Streams
 
@@ -49,7 +49,8 @@ _EXACT_KEYS: Final = ("STRING", "INTEGER", "BIGINT", "BOOLEAN", "DATE")
 class NestedQuery:
     """A validated query that runs continuously. See `SimpleQuery` for the attributes that both have."""
 
-    semantics = SEMANTICS
+    rules = STANDARD
+    departures: Sequence[str] = ()
 
     def __init__(
         self,
@@ -58,6 +59,7 @@ class NestedQuery:
         query: syntax.Query,
         side_of: Callable[[syntax.TableReference], QuerySource],
         parameters: Parameters,
+        semantics: int,
     ) -> None:
         """Plan and validate the query. `side_of` resolves the name of a stream, table or topic.
 
@@ -65,7 +67,10 @@ class NestedQuery:
             SqlError: The query is invalid or cannot run continuously.
         """
         self.query = query = with_counts(text, query, parameters)
-        self._step = step = StepContext(text, parameters, "", query.retention_ms, query.emit == "FINAL")
+        self.semantics = semantics
+        self._step = step = StepContext(
+            text, parameters, "", query.retention_ms, query.emit == "FINAL", semantics
+        )
         if step.is_final and not any(
             isinstance(part, (syntax.Window, syntax.Over)) for part in parts_of(query)
         ):

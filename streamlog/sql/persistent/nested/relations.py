@@ -18,8 +18,9 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, Expression
 from streamlog.sql.columns.window_tables import BOUNDS
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import BIGINT, TIMESTAMP, SqlType
-from streamlog.sql.parsing.tree_transforms import changed, columns_in, parts_of, shape
+from streamlog.sql.parsing.tree_transforms import changed, columns_in, shape
 from streamlog.sql.persistent.common.inputs import QuerySource
+from streamlog.sql.persistent.common.volatility import volatile_call
 from streamlog.sql.typedefs import Fingerprint
 
 Columns = Mapping[str, SqlType]
@@ -30,8 +31,6 @@ WINDOW_TYPES: Final = {
     **{WINDOW + name: BIGINT for name in WINDOW_COLUMNS},
 }
 RANKS: Final = ("ROW_NUMBER", "RANK", "DENSE_RANK")
-_VOLATILE: Final = ("NOW", "PROCTIME", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE", "RANDOM", "UUID")
-"""The functions whose result changes from call to call if they have no arguments."""
 
 
 class Relation(msgspec.Struct, eq=False):
@@ -244,17 +243,6 @@ def substituted(tree: Any, values: Mapping[str, syntax.Expression]) -> Any:
         return msgspec.structs.replace(values[node.name], at=node.at, width=node.width)
 
     return changed(tree, value)
-
-
-def volatile_call(*expressions: syntax.Expression) -> syntax.Call | None:
-    """Return the first call whose result can differ when the expressions are evaluated again."""
-    calls = (
-        part for expression in expressions for part in parts_of(expression) if isinstance(part, syntax.Call)
-    )
-    return next(
-        (call for call in calls if not call.arguments and SYNONYMS.get(call.name, call.name) in _VOLATILE),
-        None,
-    )
 
 
 def is_clock(expression: syntax.Expression) -> bool:

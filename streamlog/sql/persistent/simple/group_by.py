@@ -14,9 +14,10 @@ from streamlog.sql.columns.plan import Plan
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
-from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error
+from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error, with_null_key
 from streamlog.sql.persistent.common.row_expressions import RowExpressions
 from streamlog.sql.persistent.common.windows import windows_of
+from streamlog.sql.semantics import FOURTH_SEMANTICS
 from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
@@ -50,9 +51,7 @@ class GroupBy:
         """Group and aggregate a stream or table, and return the table of states."""
         plan, query, rows = self._plan, self._plan.query, self._rows
         is_table, is_final = isinstance(of, Table), query.emit == "FINAL"
-        is_standard = is_table and any(
-            fold.about.for_tables is None and not fold.aggregate.can_retract for fold in plan.folds
-        )
+        is_standard = is_table and deletes_empty_groups(plan)
         types = [plan.rows.check(group).type for group in plan.groups]
         self._states = GroupStates(
             rows,
@@ -65,9 +64,10 @@ class GroupBy:
         )
         key = None
         if not self._is_by_key:  # As in a join, the key is NULL if any part is, and the row is then dropped.
-            key = ColumnFunction(
-                rows.key(plan.groups, self._drops_null_keys and len(plan.groups) > 1), "group_by"
-            )
+            by = rows.key(plan.groups, self._drops_null_keys and len(plan.groups) > 1)
+            # The state of an earlier version lacks the NULL rows, so they must not be retracted from it.
+            keeps_null = query.is_distinct and rows.semantics > FOURTH_SEMANTICS
+            key = ColumnFunction(with_null_key(by) if keeps_null else by, "group_by")
         has_one_group = all(isinstance(group, syntax.Literal) for group in plan.groups)
         table = add_aggregation(
             of,
@@ -115,6 +115,11 @@ class GroupBy:
         if is_rounded and results.check(expression).type.name == "DOUBLE":
             return [float(value) if isinstance(value, Decimal) else value for value in column]
         return column
+
+
+def deletes_empty_groups(plan: Plan) -> bool:
+    """Return whether a query on a table has an aggregate that ksqlDB does not allow there."""
+    return any(fold.about.for_tables is None and not fold.aggregate.can_retract for fold in plan.folds)
 
 
 def check_tables(plan: Plan) -> None:

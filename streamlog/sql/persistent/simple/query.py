@@ -27,7 +27,7 @@ from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.common.explode import exploded, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow
-from streamlog.sql.persistent.common.inputs import SingleSource
+from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, count_tombstones
 from streamlog.sql.persistent.common.outputs import (
     copied,
     encoded_key,
@@ -37,9 +37,11 @@ from streamlog.sql.persistent.common.outputs import (
     write_results,
 )
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression, is_true
+from streamlog.sql.persistent.common.rules import KSQLDB
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
-from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables
-from streamlog.sql.semantics import SECOND_SEMANTICS
+from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
+from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups
+from streamlog.sql.semantics import FOURTH_SEMANTICS, SECOND_SEMANTICS
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
 from streamlog.streams.steps.processor import batches
@@ -69,6 +71,10 @@ class SimpleQueryInput(Protocol):
         """The names of the input topics, without duplicates."""
 
     @property
+    def sides(self) -> Sequence[QuerySource]:
+        """The sources."""
+
+    @property
     def in_keys(self) -> Sequence[str]:
         """The columns that make up the record key, if there are several."""
 
@@ -78,6 +84,8 @@ class SimpleQueryInput(Protocol):
 
 class SimpleQuery:
     """A validated query that runs continuously."""
+
+    rules = KSQLDB
 
     def __init__(
         self,
@@ -125,6 +133,37 @@ class SimpleQuery:
         """The sources whose keys are rewritten, in the format of `Entry.respelled`."""
         self.groups: GroupBy | None = None
         """The grouping of the most recently built application."""
+
+    def check_volatile_calls(self, is_stored: bool) -> None:
+        """Raise SqlError if a function such as NOW() would make the result wrong. A push query stores none."""
+        plan, query, is_table = self.plan, self.query, self._source.is_table
+        if is_table and (plan.is_grouped or query.joins):
+            arguments = [argument for fold in plan.folds for argument in fold.arguments]
+            conditions = [query.where, *(join.on for join in query.joins)]
+            check_repeatable(plan.text, [*conditions, *plan.groups, *arguments])
+        if is_stored and query.emit != "FINAL":
+            check_repeatable(plan.text, [query.where if is_table else None, plan.having], CLOCKS)
+
+    @property
+    def departures(self) -> Sequence[str]:
+        """The rules of ksqlDB that can make the result differ from that of a pull query."""
+        plan, found = self.plan, []
+        if not self._source.is_table:
+            found.append(
+                f"the tombstones of a stream are {'ignored' if self._ignores_tombstones else 'passed on'}"
+            )
+        if plan.is_grouped and not self.query.is_distinct:
+            if len(plan.groups) == 1 and not isinstance(plan.groups[0], syntax.Literal):
+                found.append("a NULL group is ignored")
+            if self._source.is_table and not deletes_empty_groups(plan):
+                found.append("an emptied group remains, and its SUM is 0")
+        return found
+
+    @property
+    def _ignores_tombstones(self) -> bool:
+        """Whether the tombstones of a stream give no result. Otherwise they give tombstones."""
+        query = self.query
+        return bool(self.plan.is_grouped or query.joins or query.where is not None or self._exploded.cubes)
 
     @property
     def names(self) -> list[str]:
@@ -226,6 +265,8 @@ class SimpleQuery:
         plan, groups = self.plan, self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
+        if self.query.is_distinct and self.semantics > FOURTH_SEMANTICS:  # A record can lack a key.
+            return False
         is_text = plan.rows.check(groups[0]).type.name == "STRING"
         return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
 
@@ -295,6 +336,8 @@ class SimpleQuery:
             flow = keyed.flow_with_keys_of_tombstones(app, names)
         else:
             flow = self._source.flow(app, names, keeps=plan.is_grouped)
+        if self._ignores_tombstones:
+            count_tombstones(flow, self._source.sides)
         rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters, self.semantics)
         of, where = flow.of, None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, closing
-from functools import cached_property
+from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -20,8 +20,10 @@ from msgspec.structs import replace
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.rows import ResultWarning
 from streamlog.errors import AuthorizationError, StreamlogTimeoutError
+from streamlog.sql import syntax
 from streamlog.sql.execution import warn
-from streamlog.sql.persistent.planner import can_hold_results, query_of
+from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
+from streamlog.sql.persistent.planner import can_hold_results, parsed_query, query_of
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.streams.running.writers import Committed, Writers
@@ -97,10 +99,18 @@ class CatchUp:
             while not self._catch_up(entry.name, chain):
                 pass
             done.add(entry.name)
+            self._check_clock(entry)
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
                 warn(self.workers.status_of(entry.name).warnings(entry.name))
+
+    def _check_clock(self, entry: CatalogueEntry) -> None:
+        """Warn if a table keeps rows that a condition on the current time would no longer select."""
+        if (call := _clock_in_condition(entry.query or "")) is not None:
+            target = entry if entry.into is None else self.catalogue.find(entry.into)
+            if target is not None and target.declared.kind == "TABLE":
+                warn([ResultWarning(f"query {entry.name}: {never_expires(call)}", 0)])
 
     def _check_chain(self, entry: CatalogueEntry, done: set[str]) -> _Chain:
         """Read the progress of the queries upstream, and warn of stopped ones that hold results back.
@@ -146,6 +156,11 @@ class CatchUp:
             if (is_known and not self.workers.is_remote) or wait.until_visible():
                 self._confirmed[name] = _Confirmed(revision, group, ends, chain, assignment)
         return self.catalogue.revision(name) == revision
+
+
+@lru_cache(1024)
+def _clock_in_condition(text: str) -> syntax.Call | None:
+    return clock_in_condition(parsed_query(text))
 
 
 class _Wait:

@@ -24,7 +24,7 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
-from streamlog.sql.conversions import Problem, Problems, combined
+from streamlog.sql.conversions import IGNORED, Problem, Problems, combined, report_nulls
 from streamlog.sql.functions.signatures import Implementation
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.status import DROPPED, LATE, MISSED, QueryStatus
@@ -186,6 +186,9 @@ class QueryFaults(Faults):
         super().drop_late(count, windows, stream_ms, are_kept)
         problem = Problem(count, f"stream time was {stream_ms} ms", None)
         self._skipped = combined(self._skipped, {LATE: problem})
+
+    def leave_ungrouped(self, count: int) -> None:
+        report_nulls(f"{IGNORED}with NULL in GROUP BY", count, None)
 
     def miss(self, count: int) -> None:
         self._on_commit(QueryStatus(skipped={MISSED: Problem(count, "the result lacks them", None)}))

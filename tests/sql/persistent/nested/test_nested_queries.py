@@ -280,7 +280,7 @@ def test_updates_of_plain_push_queries(cluster):
             "takes the event time",
         ),
         ("SELECT 1 FROM items i JOIN bids FOR SYSTEM_TIME AS OF i.t ON id = item", "requires a table"),
-        ("SELECT 1 FROM items JOIN bids ON id = price * 1.0", "cannot join INTEGER with DOUBLE"),
+        ("SELECT 1 FROM items JOIN bids ON id = CAST(price AS STRING)", "INTEGER and STRING"),
     ],
 )
 def test_query_that_cannot_run_continuously_is_rejected(cluster, query, message):

@@ -69,8 +69,9 @@ def test_part_of_the_key_is_rejected(sql):
         sql("CREATE STREAM priced AS SELECT cents FROM trips t JOIN fares f ON t.zone = f.zone")
 
 
-def test_decimals_of_different_scales_are_rejected(sql):
+def test_decimals_of_different_scales_are_joined(sql):
     create_fares(sql, zone="DECIMAL(4, 2)")
     sql("CREATE STREAM trips (zone DECIMAL(4, 1), kind STRING)")
-    with pytest.raises(SqlError, match="CAST one of them"):
-        sql(f"CREATE STREAM priced AS SELECT cents FROM trips t JOIN fares f {ON}")
+    sql(f"CREATE STREAM priced AS SELECT cents FROM trips t JOIN fares f {ON}")
+    sql("INSERT INTO fares VALUES (7.5, 'taxi', 900); INSERT INTO trips VALUES (7.5, 'taxi')")
+    assert list(sql("SELECT * FROM priced")) == [(900,)]

@@ -1,0 +1,50 @@
+"""The rules for the keys of joins that both planners share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import WINDOW_COLUMNS
+from streamlog.sql.functions.types import ANY, SqlType
+from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
+
+MIRRORED_KINDS: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
+
+
+def have_equal_keys(left: SqlType, right: SqlType) -> bool:
+    """Return whether equal values of two types serialize to equal keys. 7 and 7.0 do not, nor do 7.5 and 7.50."""
+    names = {"BIGINT" if type.name == "INTEGER" else type.name for type in (left, right)}
+    if len(names) == 1:
+        return left.scale == right.scale
+    return ANY in names or ("STRING" in names and (left.is_from_text or right.is_from_text))
+
+
+def check_windowed_keys(
+    text: str, statement: syntax.Query, has_windows: Callable[[syntax.TableReference], bool]
+) -> None:
+    """Raise SqlError if streams with windowed keys are joined without a condition on their windows.
+
+    ksqlDB matches only records of the same window, while a pull query matches what the conditions say.
+    """
+    for query in parts_of(statement):
+        if not isinstance(query, syntax.Query):
+            continue
+        conditions = (*(join.on for join in query.joins), query.where)
+        compared = {
+            (name.source or "").upper()
+            for name in columns_in(conditions)
+            if name.name.lower() in WINDOW_COLUMNS
+        }
+        windowed = list(filter(has_windows, [query.source, *(join.source for join in query.joins)]))
+        for source in windowed[1:]:
+            first, alias = windowed[0].alias or windowed[0].name, source.alias or source.name
+            if alias.upper() not in compared:
+                message = (
+                    f"{first} and {alias} have windows in their keys; add AND {first}.windowstart = "
+                    f"{alias}.windowstart AND {first}.windowend = {alias}.windowend to ON, as ksqlDB implies, or "
+                    "write WITH (semantics='standard') to match records of any windows"
+                )
+                raise error_at(text, source.at, source.width, message)
