@@ -19,6 +19,7 @@ from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from math import isfinite
 from typing import Any, Final
+from uuid import UUID
 
 from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
@@ -38,6 +39,7 @@ _BEYOND_PYTHON: Final = re.compile(
 _NAMED_ZONE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]+ [A-Za-z][-+\w/]*")
 _UNCLEAR_BOUND: Final = re.compile(r"""[\[(,]\s*"?\s*(?!\d{4,}-\d\d-\d\d|[+-]?infinity)[^\s",\[\]()]""", re.I)
 """A bound of a range that does not begin with an ISO 8601 date."""
+_UUID: Final = re.compile(r"\{?([0-9a-fA-F]{4}-?){8}\}?")
 _DURATION: Final = re.compile(r"-?\d+:\d\d:\d\d(\.\d+)?")
 """PostgreSQL's times include 24:00:00, and MySQL's range from -838:59:59 to 838:59:59."""
 
@@ -68,7 +70,7 @@ def is_parsed_type(sa: Any, kind: Any) -> bool:
 
 
 class AnyValue:
-    """The type of a SQLite column that has been widened to hold strings in addition to its declared type."""
+    """The type of a SQLite column that holds strings as well as numbers: a widened one, or one such as `UUID`."""
 
     def __init__(self, is_real: bool = False) -> None:
         self.is_real = is_real
@@ -89,8 +91,12 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return _unchanged
     if isinstance(kind, sa.Enum):
         return partial(_one_of, kind.enums)
+    if dialect == "mysql" and (special := _mysql_converter(kind)):
+        return special
+    if isinstance(kind, sa.Uuid):
+        return _uuid
     if isinstance(kind, sa.String):
-        is_bounded = kind.length is not None and dialect != "sqlite" and type(kind).__name__ != "SET"
+        is_bounded = kind.length is not None and dialect != "sqlite"
         return partial(_bounded_text, kind.length) if is_bounded else _text
     if isinstance(kind, sa.Boolean):
         return _boolean
@@ -109,7 +115,55 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return partial(_postgresql_text, _date) if dialect == "postgresql" else _date
     if isinstance(kind, sa.Time):
         return _time if dialect == "sqlite" else partial(_time_text, bool(kind.timezone))
+    if dialect == "sqlite":
+        return _sqlite_untyped
     return _date_range if re.fullmatch(r"(DATE|TS|TSTZ)(MULTI)?RANGE", type(kind).__name__) else _scalar
+
+
+def _mysql_converter(kind: Any) -> Converter | None:
+    """Return the converter for a type whose values MySQL would round or reinterpret."""
+    match type(kind).__name__:
+        case "YEAR":
+            return _year
+        case "BIT":
+            return partial(_bits, kind.length or 1)
+        case "SET":
+            return partial(_subset, set(kind.values))
+        case "TIME":
+            return _mysql_time
+    return None
+
+
+def _year(value: Any) -> int:
+    return 0 if type(value) is int and value == 0 else _integer(1901, 2156, False, value)  # 24 would be 2024
+
+
+def _bits(count: int, value: Any) -> int:
+    if isinstance(value, str):  # it may be digits, bits or base64
+        raise ValueError
+    return _integer(0, 2**count, True, value)
+
+
+def _subset(members: set[str], value: Any) -> str:
+    if isinstance(value, str) and (not value or members.issuperset(value.split(","))):
+        return value
+    raise ValueError
+
+
+def _mysql_time(value: Any) -> str:
+    if isinstance(value, str) and value.isdigit() and len(value) < 6:  # 1030 is 00:10:30 only to MySQL
+        raise ValueError
+    return _time_text(False, value)
+
+
+def _uuid(value: Any) -> str:
+    if not isinstance(value, str) or not _UUID.fullmatch(value):
+        raise ValueError
+    return str(UUID(value))
+
+
+def _sqlite_untyped(value: Any) -> Any:
+    return value if isinstance(_scalar(value), (str, bool)) else _sqlite_number(value)
 
 
 def _unchanged(value: Any) -> Any:

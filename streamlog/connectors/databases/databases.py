@@ -36,8 +36,20 @@ English do not match and are treated as transient errors.
 """
 _SQLITE_TRANSIENT: Final = re.compile("locked|busy|disk")
 """Transient SQLite errors. Other operational errors, such as a missing table or directory, are permanent."""
-_POSTGRESQL_CONFLICTS: Final = ("23001", "23503", "23505", "23P01")
-"""The SQLSTATE codes of restrict, foreign key, unique and exclusion violations."""
+_SQLITE_INVALID_ROW: Final = re.compile("malformed JSON|integer overflow")
+_POSTGRESQL_CONFLICTS: Final = ("23001", "23503", "23505", "23P01", "428C9")
+"""The SQLSTATE codes of restrict, foreign key, unique and exclusion violations, and of a changed identity."""
+_POSTGRESQL_INVALID_ROW: Final = ("21", "27", "38", "42804", "42846", "44", "54000", "54001", "P0")
+"""The SQLSTATE prefixes of errors in triggers, check options, and values of the wrong type or size."""
+_POSTGRESQL_ROW_CHECKS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
+"""The server's functions that report a RAISE with any SQLSTATE, and a violation of row-level security."""
+_POSTGRESQL_TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
+_BINDING_ERRORS: Final = (ValueError, TypeError, OverflowError)
+"""The errors with which SQLAlchemy's types reject a value."""
+
+OVERRIDES_IDENTITY: Final = "streamlog_overrides_identity"
+"""The execution option of an INSERT that needs OVERRIDING SYSTEM VALUE, which SQLAlchemy cannot express."""
+_INSERT_COLUMNS: Final = re.compile(r"""INSERT INTO (?:"[^"]*"|[^"(])+\((?:"[^"]*"|[^")])+\)""")
 
 
 class RowConflictError(ValueError):
@@ -80,8 +92,12 @@ class Database:
             ) from None
         except (sqlalchemy.exc.ArgumentError, ValueError):
             raise unsupported from None
+        self.session = mysql.Session(self.engine.driver)
         if self.dialect == "mysql":
-            sqlalchemy.event.listen(self.engine, "connect", mysql.configure_session)
+            sqlalchemy.event.listen(self.engine, "connect", self.session.configure)
+            sqlalchemy.event.listen(self.engine, "begin", self.session.follow_time_zone)
+        elif self.dialect == "postgresql":
+            sqlalchemy.event.listen(self.engine, "before_cursor_execute", _override_identity, retval=True)
 
     @contextmanager
     def transaction(self) -> Iterator[Any]:
@@ -102,7 +118,10 @@ class Database:
             yield
         except (self.sa.exc.SQLAlchemyError, self.engine.dialect.dbapi.Error) as error:
             cause = getattr(error, "orig", None) or error
-            raise self._error_class(cause)(without_passwords(str(cause))) from None
+            is_unbound = type(error) is self.sa.exc.StatementError and isinstance(cause, _BINDING_ERRORS)
+            raise (ValueError if is_unbound else self._error_class(cause))(
+                without_passwords(str(cause))
+            ) from None
 
     def _error_class(self, error: Exception) -> type[Exception]:
         driver, message = self.engine.dialect.dbapi, str(error)
@@ -112,17 +131,36 @@ class Database:
             return DependencyError
         if code == mysql.DUPLICATE_KEY or message.startswith("UNIQUE constraint failed"):
             return RowConflictError
-        if code in mysql.INVALID_ROW or isinstance(error, (driver.DataError, driver.IntegrityError)):
+        if isinstance(error, (driver.DataError, driver.IntegrityError)) or self._rejects_row(
+            error, state or ""
+        ):
             return ValueError
         if not isinstance(error, (driver.OperationalError, driver.InterfaceError, self.sa.exc.TimeoutError)):
             return ConnectorError
-        if state == "55000" and "ON CONFLICT" in message:  # the table's primary key is deferrable
+        if state == "54011" or (
+            state == "55000" and "ON CONFLICT" in message
+        ):  # too many columns; a deferrable key
             return ConnectorError
         if self.dialect == "sqlite":
             is_transient = bool(_SQLITE_TRANSIENT.search(message))
         else:
             is_transient = not _LOGIN_REJECTED.search(message) if code is None else code in mysql.TRANSIENT
         return ConnectionError if is_transient else ConnectorError
+
+    def _rejects_row(self, error: Exception, state: str) -> bool:
+        """Return whether one row has caused an error that the driver does not attribute to data."""
+        if self.dialect == "mysql":
+            return mysql.rejects_row(mysql.error_code(error) or 0, state)
+        if self.dialect == "sqlite":
+            return bool(_SQLITE_INVALID_ROW.match(str(error)))
+        function = getattr(getattr(error, "diag", None), "source_function", None)
+        if function in _POSTGRESQL_ROW_CHECKS:
+            return not state.startswith(_POSTGRESQL_TRANSIENT)
+        return state.startswith(_POSTGRESQL_INVALID_ROW)
+
+    def folded(self, name: str) -> str:
+        """Return a column name in lower case. SQLite ignores the case of ASCII letters only."""
+        return name.encode().lower().decode() if self.dialect == "sqlite" else name.lower()
 
     def quoted(self, name: str) -> str:
         """Quote an identifier for a raw statement, undoing SQLAlchemy's doubling of `%`."""
@@ -135,3 +173,11 @@ class Database:
 
     def close(self) -> None:
         self.engine.dispose()
+
+
+def _override_identity(
+    _connection: Any, _cursor: Any, statement: str, parameters: Any, context: Any, _is_many: bool
+) -> tuple[str, Any]:
+    if context.execution_options.get(OVERRIDES_IDENTITY) and (columns := _INSERT_COLUMNS.match(statement)):
+        statement = f"{columns[0]} OVERRIDING SYSTEM VALUE{statement[columns.end() :]}"
+    return statement, parameters

@@ -16,12 +16,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final
 
 import msgspec
 
-from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
 from streamlog.connectors.databases.seen_rows import SeenRows
@@ -74,7 +74,7 @@ class QuerySource:
         self._column = column
         self._key = key
         self._settle_ms = settle_ms
-        configure = {"psycopg": _configure_psycopg, "pymysql": mysql.configure_reading}.get(
+        configure = {"psycopg": _configure_psycopg, "pymysql": database.session.configure_reading}.get(
             database.engine.driver
         )
         if configure is not None:
@@ -238,8 +238,9 @@ class _Reader:
 
     def _literal(self, value: Any) -> Any:
         """Return an untyped literal that takes the column's type; positions store timestamps as strings."""
-        if self._database.dialect == "mysql" and isinstance(value, str):
-            value = mysql.without_utc_offset(value)
+        if self._database.dialect == "mysql":  # the session's offset is known once the transaction has begun
+            local = partial(self._database.session.local, value)
+            return self._sa.bindparam(None, callable_=local, type_=self._sa.types.NullType())
         return self._sa.literal(value, self._sa.types.NullType())
 
 

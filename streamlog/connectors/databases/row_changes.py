@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import unicodedata
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
@@ -33,26 +32,24 @@ class Change(msgspec.Struct, gc=False):
     operation: str
     row: Fields
     key: object | None = None
-    """The primary key of the row, if it is known."""
+    """A value that is equal for all changes to the same row in a batch, if the row is known."""
     new_key: Fields | None = None
 
 
-def change_of(target: Target, entry: RowEntry) -> Change:
-    """Return the change that an entry makes. Raise `ValueError` if the entry does not fit the table."""
+def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None) -> Change:
+    """Return the change that an entry makes to a row. Raise `ValueError` if its new key does not fit."""
     if entry.fields is not None:
-        row = target.row_of(entry)
-        operation = UPSERT if target.keys and target.keys[0] in row else INSERT
+        operation = INSERT if key is None else UPSERT
         if not row.keys() >= target.required and target.keys and entry.is_partial:
             operation = UPDATE
-        return Change(entry.record, target, operation, row, target.key_of(row))
+        return Change(entry.record, target, operation, row, key)
     if entry.truncates:
         return Change(entry.record, target, TRUNCATE, {})
-    row = target.row_of(entry)
-    new_key = entry.new_key if target.is_referenced and target.keys else None
-    if new_key is not None and new_key.keys() >= set(target.keys):
+    new_key = target.by_column(entry.new_key or {}) if target.is_referenced else {}
+    if target.keys and new_key.keys() >= set(target.keys):
         new_key = target.converted({name: new_key[name] for name in target.keys})
-        return Change(entry.record, target, MOVE, row, target.key_of(row), new_key)
-    return Change(entry.record, target, DELETE, row, target.key_of(row))
+        return Change(entry.record, target, MOVE, row, key, new_key)
+    return Change(entry.record, target, DELETE, row, key)
 
 
 def net_changes(changes: list[Change]) -> list[Change] | None:
@@ -84,8 +81,6 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
     for target in targets:
         written = [change for change in latest[target].values() if change.operation != DELETE]
         deleted = [change for change in latest[target].values() if change.operation == DELETE]
-        if deleted and written and _may_share_a_row(target, deleted, written):
-            return None
         writes += _referenced_rows_first(target, written)
         deletes[:0] = deleted
     return [
@@ -136,35 +131,6 @@ def _combined(previous: Change, change: Change) -> Change | None:
         return None if omitted or may_cascade else change
     kept = {name: previous.row[name] for name in omitted if name in previous.row}
     return msgspec.structs.replace(change, row={**kept, **change.row}) if kept else change
-
-
-def _may_share_a_row(target: Target, deleted: list[Change], written: list[Change]) -> bool:
-    """Return whether the table's collation may consider a deleted key equal to a written one."""
-    if target.may_equate_characters and not all(_is_plain(entry.key) for entry in (*deleted, *written)):
-        return True
-    return not {_folded(entry.key) for entry in deleted}.isdisjoint(_folded(entry.key) for entry in written)
-
-
-def _is_plain(key: object) -> bool:
-    """Return whether all strings in a key consist of printable ASCII characters."""
-    if isinstance(key, tuple):
-        return all(map(_is_plain, key))
-    return not isinstance(key, str) or (key.isascii() and key.isprintable())
-
-
-def _folded(key: object) -> object:
-    """Normalize a key, so that keys which a lenient collation considers equal compare equal."""
-    if isinstance(key, tuple):
-        return tuple(map(_folded, key))
-    if not isinstance(key, str):
-        return key
-    if not key.isascii():
-        key = "".join(
-            character
-            for character in unicodedata.normalize("NFKD", key)
-            if not unicodedata.combining(character)
-        )
-    return key.casefold().rstrip()
 
 
 def _referenced_tables(target: Target, targets: Iterable[Target]) -> list[Target]:

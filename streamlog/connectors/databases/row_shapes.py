@@ -18,9 +18,10 @@ import msgspec
 
 from streamlog.connectors.databases.column_values import Converter
 from streamlog.connectors.databases.entries import ORIGIN
+from streamlog.connectors.databases.postgres_changes import TABLE
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
-from streamlog.values.numbers import is_exact
+from streamlog.values.numbers import DECODER, is_exact
 
 _NULL: Final = msgspec.Raw(b"null")
 _FLOATS: Final = msgspec.json.Decoder(list[float | None])
@@ -46,7 +47,7 @@ class ExactRowDecoder:
         Args:
             fields: The columns that come from the record value.
             origin: The names of the partition, offset and timestamp columns, if the table has them.
-            keys: The names of the primary key columns.
+            keys: The names of the columns that identify a row.
         """
         self.names = [*(field.name for field in fields), *origin]
         self._decode = _decoder(fields)
@@ -56,14 +57,22 @@ class ExactRowDecoder:
         self._is_all_text = all(field.kind is str and field.convert is None for field in fields)
         self._has_origin = bool(origin)
         self._key = itemgetter(*map(self.names.index, keys)) if keys else None
+        self._keys = keys
 
-    def rows(self, records: list[Record]) -> Iterable[tuple[Any, ...]] | None:
-        """Decode records into rows, or return `None` if any record does not match."""
+    def rows(self, records: list[Record], ignores_keys: bool) -> Iterable[tuple[Any, ...]] | None:
+        """Decode records into rows, or return `None` if any record does not match.
+
+        Unless `ignores_keys` is set, a record key matches only if it repeats the fields of the key columns.
+        """
         if not self._is_all_text and any(types_of(record.headers) for record in records if record.headers):
             return None
         try:
             decoded = list(map(self._decode, [record.value or b"" for record in records]))
             columns: list[Any] = [list(map(getter, decoded)) for getter in self._getters]
+            if not ignores_keys and not self._keys_match(
+                records, dict(zip(self.names, columns, strict=False))
+            ):
+                return None
             for index in self._floats:
                 columns[index] = _float_literals(columns[index])
             for index, convert in self._converters:
@@ -74,6 +83,23 @@ class ExactRowDecoder:
             columns += [map(attrgetter(name), records) for name in ("partition", "offset", "timestamp")]
         rows = zip(*columns, strict=True)
         return rows if self._key is None else {self._key(row): row for row in rows}.values()
+
+    def _keys_match(self, records: list[Record], columns: dict[str, list[Any]]) -> bool:
+        if not self._keys or not columns.keys() >= set(self._keys):
+            return all(record.key is None for record in records)
+        plain = [str(value).encode() for value in columns[self._keys[0]]] if len(self._keys) == 1 else None
+        if plain == [record.key for record in records]:
+            return True
+        for record, *values in zip(records, *map(columns.__getitem__, self._keys), strict=True):
+            if record.key is not None:
+                key = DECODER.decode(record.key)
+                if not isinstance(key, dict):
+                    return False
+                if isinstance(key.get(TABLE), str):
+                    del key[TABLE]
+                if key != dict(zip(self._keys, values, strict=True)):
+                    return False
+        return True
 
 
 def _float_literals(column: list[msgspec.Raw | None]) -> Sequence[str | None]:
@@ -117,16 +143,18 @@ def _decoder(fields: list[Field]) -> Any:
     return msgspec.json.Decoder(row).decode
 
 
-def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> ExactRowDecoder | None:
+def shape_of(
+    sa: Any, table: Any, keys: list[str], converters: Mapping[str, Converter]
+) -> ExactRowDecoder | None:
     """Return the `ExactRowDecoder` for a PostgreSQL table, or `None` if a column does not map to a single JSON type.
 
     Args:
         sa: The `sqlalchemy` module.
         table: The SQLAlchemy table. It must have all of the `ORIGIN` columns or none.
+        keys: The columns that identify a row.
         converters: The converter of each writable column.
     """
     origin = tuple(name for name in ORIGIN if name in table.columns)
-    keys = [str(column.name) for column in table.primary_key]
     if origin not in ((), ORIGIN) or not converters.keys() >= set(keys):
         return None
     json_types = (
@@ -148,6 +176,6 @@ def shape_of(sa: Any, table: Any, converters: Mapping[str, Converter]) -> ExactR
             kind is Decimal and column.type.scale is not None
         )
         check = _json_or_null if kind is msgspec.Raw else convert if is_checked else None
-        is_optional = column.nullable and column.server_default is None
-        fields.append(Field(name, kind, column.nullable, is_optional, check))
+        is_nullable = column.nullable and name not in keys
+        fields.append(Field(name, kind, is_nullable, is_nullable and column.server_default is None, check))
     return ExactRowDecoder(fields, origin, keys) if fields else None

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
-from streamlog.connectors.databases.databases import Database, RowConflictError
+from streamlog.connectors.databases.databases import OVERRIDES_IDENTITY, Database, RowConflictError
 from streamlog.connectors.databases.entries import Fields
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, TRUNCATE, UPDATE, UPSERT, Change, runs
@@ -26,6 +27,9 @@ class RowWriter:
         self._sa = database.sa
         self._connection = connection
         self._upserts: dict[tuple[object, ...], Any] = {}
+        self._applied: list[Change] = []
+        self._is_restarted = False
+        self._depth = 0
 
     def apply(self, changes: list[Change]) -> None:
         """Apply changes in the given order."""
@@ -79,20 +83,45 @@ class RowWriter:
                 if change.key is not None:
                     last_applied[change.target, (change.key,)] = position[id(change)]
             if not has_progress:
+                if self._is_restarted and not rejected and not failures:
+                    raise ConnectionError("the database rolled back the transaction")
                 rejected = sorted(rejected + failures, key=lambda failure: position[id(failure[0])])
                 return [(change.record, error) for change, error in rejected]
             is_reversed = not is_reversed
 
     def _bisect(self, changes: list[Change]) -> list[_Failure]:
-        try:
-            with self._database.errors(), self._connection.begin_nested():
-                self.apply(changes)
+        error = self._attempt(lambda: self.apply(changes))
+        if error is None:
+            self._applied += changes
             return []
-        except ValueError as error:
-            if len(changes) == 1:
-                return [(changes[0], error)]
+        if len(changes) == 1:
+            return [(changes[0], error)]
         half = len(changes) // 2
         return [*self._bisect(changes[:half]), *self._bisect(changes[half:])]
+
+    def _attempt(self, write: Callable[[], object]) -> ValueError | None:
+        """Call `write` under a savepoint. If the database rejects a row, undo the call and return the error."""
+        execute, failure = self._connection.exec_driver_sql, None
+        self._depth += 1
+        savepoint = f"SAVEPOINT streamlog_{self._depth}"
+        execute(savepoint)
+        try:
+            with self._database.errors():
+                write()
+        except ValueError as error:
+            failure = error
+            driver = self._connection.connection.driver_connection
+            if self._database.dialect == "sqlite" and not driver.in_transaction:
+                # RAISE(ROLLBACK) has ended the transaction. This one only serves to find the other rejections.
+                self._is_restarted = True
+                execute("BEGIN")
+                self.apply(self._applied)
+                return ValueError(str(error))
+            execute(f"ROLLBACK TO {savepoint}")
+        finally:
+            self._depth -= 1
+        execute(f"RELEASE {savepoint}")
+        return failure
 
     def _delete(self, target: Target, rows: list[Fields]) -> None:
         if not target.keys:
@@ -105,19 +134,27 @@ class RowWriter:
                 ]
                 self._connection.execute(self._sa.delete(target.table).where(columns.in_(values)))
             return
-        keys = {f"key_{index}": name for index, name in enumerate(target.keys)}
-        where = [target.table.columns[name] == self._sa.bindparam(alias) for alias, name in keys.items()]
-        parameters = [{alias: row[name] for alias, name in keys.items()} for row in rows]
-        self._connection.execute(self._sa.delete(target.table).where(*where), parameters)
+        parameters = [
+            {f"streamlog_key_{index}": row[name] for index, name in enumerate(target.keys)} for row in rows
+        ]
+        self._connection.execute(self._sa.delete(target.table).where(*self._matches(target, {})), parameters)
+
+    def _matches(self, target: Target, key: Fields) -> list[Any]:
+        """Return the conditions that select the row with this key."""
+        conditions = []
+        for index, (name, collation) in enumerate(target.collations.items()):
+            column = target.table.columns[name]
+            value = self._sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
+            conditions.append((self._sa.collate(column, collation) if collation else column) == value)
+        return conditions
 
     def _update(self, target: Target, key: Fields, values: Fields) -> bool:
-        """Update the row with this primary key, and return whether it exists."""
-        columns = target.table.columns
-        where = [
-            columns[name] == self._sa.bindparam(f"streamlog_key_{index}", key.get(name), columns[name].type)
-            for index, name in enumerate(target.keys)
-        ]
-        statement = self._sa.update(target.table).where(*where)
+        """Update the row with this key, and return whether it exists."""
+        if values is key:
+            values = {name: value for name, value in values.items() if name not in target.identities}
+            if not values:
+                return True
+        statement = self._sa.update(target.table).where(*self._matches(target, key))
         return bool(self._execute(target, statement, [values]).rowcount)
 
     def _execute(self, target: Target, statement: Any, rows: list[Fields]) -> Any:
@@ -139,7 +176,7 @@ class RowWriter:
         if is_upsert:
             signature = (target, *names)
             if signature not in self._upserts:
-                self._upserts[signature] = upsert_statement(self._database, target.table, names)
+                self._upserts[signature] = upsert_statement(self._database, target, names)
             upsert = self._upserts[signature]
         if names and copies(self._database, len(rows)):
             values = (tuple(map(row.get, names)) for row in rows)
@@ -148,38 +185,46 @@ class RowWriter:
         if set(map(len, rows)) != {len(names)}:
             rows = [{name: row.get(name) for name in names} for row in rows]
         has_percent = "%" in "".join(names)  # PyMySQL does not unescape it in the clause after VALUES
-        if is_upsert and self._database.dialect == "mysql" and (target.has_unique_columns or has_percent):
+        if is_upsert and self._database.dialect == "mysql" and (target.has_other_unique_index or has_percent):
             self._insert_or_update(target, rows)
         else:
-            statement = self._sa.insert(target.table) if upsert is None else upsert
+            statement = _insert_statement(self._database, target) if upsert is None else upsert
             if self._database.dialect == "postgresql" and len(rows) > 1:
                 # RETURNING makes SQLAlchemy send one statement. psycopg's `executemany` logs each failure.
                 statement = statement.returning(self._sa.literal_column("1"))
             self._execute(target, statement, rows)
 
     def _insert_or_update(self, target: Target, rows: list[Fields]) -> None:
-        """Upsert by primary key only. MySQL's own upsert would overwrite any row with the same unique value."""
+        """Upsert by key only. MySQL's own upsert would overwrite any row with the same unique value."""
         insert = self._sa.insert(target.table)
-        if len(rows) > 1:
-            try:
-                with self._database.errors(), self._connection.begin_nested():
-                    self._execute(target, insert, rows)
-                return
-            except RowConflictError:
-                pass
+        if len(rows) > 1 and self._attempt(lambda: self._execute(target, insert, rows)) is None:
+            return
         for row in rows:
             if not self._update(target, row, row):
                 self._execute(target, insert, [row])
 
 
-def upsert_statement(database: Database, table: Any, names: list[str]) -> Any:
+def _insert_statement(database: Database, target: Target) -> Any:
+    statement = import_module(f"sqlalchemy.dialects.{database.dialect}").insert(target.table)
+    return statement.execution_options(**{OVERRIDES_IDENTITY: True}) if target.identities else statement
+
+
+def upsert_statement(database: Database, target: Target, names: list[str]) -> Any:
     """Build a statement that inserts a row, or else sets these columns in the row with the same key."""
-    statement = import_module(f"sqlalchemy.dialects.{database.dialect}").insert(table)
-    keys = [column.name for column in table.primary_key]
+    sa, statement, keys = database.sa, _insert_statement(database, target), target.keys
     changed = [name for name in names if name not in keys]
     if database.dialect == "mysql":
         return statement.on_duplicate_key_update({name: statement.inserted[name] for name in changed or keys})
-    if not changed:
+    values = {name: statement.excluded[name] for name in changed if name not in target.identities}
+    condition = None
+    if fixed := [name for name in changed if name in target.identities]:
+        # SQL cannot raise an error, so a failing cast rejects a value that the update would have to ignore.
+        is_same = sa.and_(*(target.table.columns[name] == statement.excluded[name] for name in fixed))
+        message = sa.literal_column("'a column that is GENERATED ALWAYS AS IDENTITY cannot change'")
+        condition = sa.cast(sa.case((is_same, sa.literal_column("'true'")), else_=message), sa.Boolean)
+        values = values or {
+            name: target.table.columns[name] for name in keys if name not in target.identities
+        }
+    if not values:
         return statement.on_conflict_do_nothing(index_elements=keys)
-    values = {name: statement.excluded[name] for name in changed}
-    return statement.on_conflict_do_update(index_elements=keys, set_=values)
+    return statement.on_conflict_do_update(index_elements=keys, set_=values, where=condition)

@@ -6,9 +6,9 @@
 The rows of a batch and its offsets are written in one database transaction, so each record is applied exactly
 once, even after a crash. Offsets are stored in the table `streamlog_offsets`.
 
-A missing table is created with the fields of the first records as its columns. Rows are identified by the
-primary key, whose value comes from the field of the same name or else from the record key. A column that a
-record omits gets its default in a new row, and is set to NULL if it has none.
+A missing table is created with the fields of the first records as its columns. `row_identity.py` decides which
+row a record changes. A column that a record omits
+gets its default in a new row, and is set to NULL if it has none.
 
 Foreign keys and unique columns can make a batch fail in one order and succeed in another. The sink tries, each
 in its own transaction:
@@ -33,7 +33,8 @@ import msgspec
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
 from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
-from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, change_of, net_changes
+from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, net_changes
+from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
 from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
@@ -59,8 +60,9 @@ def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evol
             `mysql://user:password@host/database`.
         table: The destination table, optionally with its schema, as in `sales.items`. By default each topic
             is written to a table of the same name.
-        key: The primary key column for a table that the sink creates. Defaults to `"key"` if records have
-            keys.
+        key: The column that identifies a row: a unique column of an existing table, or the primary key of a
+            table that the sink creates. Defaults to the table's primary key, which is `"key"` in a new table if
+            records have keys.
         auto_evolve: Whether to add columns for new fields and widen columns for new values. Otherwise the
             error contains the statement to run.
 
@@ -81,6 +83,7 @@ class SqlSink:
         self._database = database
         self._table = table
         self._definitions = TableDefinitions(database, key, auto_evolve)
+        self._identity = RowIdentity(database, key)
         self._targets: dict[str, Target] = {}
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
@@ -129,7 +132,8 @@ class SqlSink:
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
         if self._bulk_load(records, positions):
             return True
-        changes = self._changes(records)
+        positions = dict(positions)
+        changes = self._changes(records, positions)
         try:
             self._apply(changes, positions)
             return True
@@ -146,8 +150,11 @@ class SqlSink:
 
     # -- records to changes ----------------------------------------------------------------------------------
 
-    def _changes(self, records: list[Record]) -> list[Change]:
-        """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits."""
+    def _changes(self, records: list[Record], positions: dict[str, int]) -> list[Change]:
+        """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits.
+
+        The marker of each table that the changes cause to be identified by fields is added to `positions`.
+        """
         by_table: dict[str, list[RowEntry]] = {}
         for entry in map(entry_of, records):
             by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
@@ -158,7 +165,11 @@ class SqlSink:
                 error = ValueError(f"the table {OFFSETS} is reserved for connector positions")
                 refused += [(entry.record, error) for entry in entries]
             else:
-                changes += self._table_changes(name, entries, refused)
+                found = self._table_changes(name, entries)
+                changes += found.changes
+                refused += found.refused
+                if found.is_by_fields and (marker := _marker(self._targets[name])) not in self._positions:
+                    positions[marker] = 0
         if refused:
             raise Refused(refused)
         if len(by_table) > 1:
@@ -166,37 +177,58 @@ class SqlSink:
             changes.sort(key=lambda change: order[id(change.record)])
         return changes
 
-    def _table_changes(self, name: str, entries: list[RowEntry], refused: list[Refusal]) -> list[Change]:
+    def _table_changes(self, name: str, entries: list[RowEntry]) -> Identified:
         target = self._targets.get(name)
         if target is not None and target.has_columns_for(entries):
-            with suppress(ValueError, ConnectorError):
-                self._definitions.check_keys(target, entries)
-                target.adopt_stored_keys(self._database, entries)
-                return [change_of(target, entry) for entry in entries]
-        with self._database.transaction() as connection:  # the definition is unknown, or may have changed
-            table = self._resolve(connection, name, entries[0].record)
-            target = self._definitions.target_for(connection, table, entries)
-            if target is None:
-                return []
-        self._definitions.check_keys(target, entries)
-        target.adopt_stored_keys(self._database, entries)
-        with suppress(ValueError):
-            self._targets[name] = target
-            return [change_of(target, entry) for entry in entries]
+            with suppress(ConnectorError):
+                found = self._identified(target, entries)
+                if not found.refused:
+                    return found
+        target = self._load(name, entries[0].record, [])  # the definition is unknown, or may have changed
+        if target is None or not target.has_columns_for(entries):
+            errors = [(entry.record, self._definitions.invalid_name(entry, target)) for entry in entries]
+            if refused := [(record, error) for record, error in errors if error is not None]:
+                return Identified([], list(refused), False)
+            target = self._load(name, entries[0].record, entries)
+        if target is None:
+            return Identified([], [], False)
+        found = self._identified(target, entries)
+        if any(isinstance(error, ColumnTypeError) for _, error in found.refused):
+            self._targets[name] = target = self._definitions.widened(target, entries)
+            found = self._identified(target, entries)
+        by_record = {id(entry.record): entry for entry in entries}
+        for index, (record, error) in enumerate(found.refused):
+            if isinstance(error, ColumnTypeError):
+                advice = self._definitions.advice(target, by_record[id(record)])
+                found.refused[index] = (record, ValueError(f"{error}{advice}"))
+        return found
+
+    def _identified(self, target: Target, entries: list[RowEntry]) -> Identified:
+        marker, offsets = _marker(target), self._offsets
+        if marker not in self._positions and any(entry.fields is None for entry in entries):
+            with self._database.transaction() as connection:  # another connector may have stored it
+                if connection.execute(offsets.select().where(offsets.c.place == marker)).first():
+                    self._positions = {**self._positions, marker: 0}
+        return self._identity.changes(target, entries, marker in self._positions)
+
+    def _load(self, name: str, record: Record, entries: list[RowEntry]) -> Target | None:
+        """Read the definition of a record's table, after giving it the columns that `entries` need."""
+        sa, offsets = self._database.sa, self._offsets
         with self._database.transaction() as connection:
-            target = self._definitions.widened(connection, target, entries)
+            target = self._definitions.target_for(
+                connection, self._resolve(connection, name, record), entries
+            )
+            if target is None:
+                return None
+            marker, has_rows = _marker(target), sa.select(1).select_from(target.table).exists()
+            is_obsolete = marker in self._positions and not connection.scalar(sa.select(has_rows))
+            if is_obsolete:  # the table was emptied or recreated
+                connection.execute(offsets.delete().where(offsets.c.place == marker, ~has_rows))
+        if is_obsolete:
+            self._positions = {place: at for place, at in self._positions.items() if place != marker}
+        self._identity.check_option(target)
         self._targets[name] = target
-        changes = []
-        for entry in entries:
-            try:
-                changes.append(change_of(target, entry))
-            except ColumnTypeError as error:
-                refused.append(
-                    (entry.record, ValueError(f"{error}{self._definitions.advice(target, entry)}"))
-                )
-            except ValueError as error:
-                refused.append((entry.record, error))
-        return changes
+        return target
 
     def _resolve(self, connection: Any, name: str, record: Record) -> TableName:
         """Return the table for a name, given a record that is destined for it."""
@@ -209,10 +241,7 @@ class SqlSink:
 
     def _existing(self, name: str, record: Record) -> Target | None:
         if name not in self._targets and not _is_reserved(name):
-            with self._database.transaction() as connection:
-                target = self._definitions.target_for(connection, self._resolve(connection, name, record), [])
-            if target is not None:
-                self._targets[name] = target
+            self._load(name, record, [])
         return self._targets.get(name)
 
     # -- transactions ----------------------------------------------------------------------------------------
@@ -225,10 +254,13 @@ class SqlSink:
         target = self._existing(names.pop(), records[0]) if len(names) == 1 else None
         if target is None or target.shape is None:
             return False
-        rows, columns = target.shape.rows(records), target.shape.names
-        if rows is None or self._definitions.may_have_other_keys(target, records):
+        ignores_keys = self._identity.has_warned(target) and (
+            not target.keys or _marker(target) in self._positions
+        )
+        rows, columns = target.shape.rows(records, ignores_keys), target.shape.names
+        if rows is None:
             return False
-        upsert = upsert_statement(self._database, target.table, columns) if target.keys else None
+        upsert = upsert_statement(self._database, target, columns) if target.keys else None
         try:
             with self._transaction(positions, defers=False) as connection:
                 copy_rows(self._database, connection, target.table, columns, rows, upsert)
@@ -333,6 +365,11 @@ class SqlSink:
         if not self._has_warned:
             self._has_warned = True
             Logger("streamlog.connectors").log(WARNING, "%s", message)
+
+
+def _marker(target: Target) -> str:
+    """Return the row of the offsets table which records that a table is identified by fields."""
+    return f"fields identify {target.table.fullname}({','.join(sorted(target.keys))})"
 
 
 def _is_reserved(table: str) -> bool:

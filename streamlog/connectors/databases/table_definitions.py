@@ -7,12 +7,10 @@ columns of a CSV file follow its later rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from datetime import date, datetime, time, timezone
 from decimal import Decimal
 from typing import Any, Final
-
-import msgspec
 
 from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.column_values import (
@@ -21,18 +19,17 @@ from streamlog.connectors.databases.column_values import (
     converter_for,
     is_number_type,
     is_parsed_type,
-    json_text,
     warn_of_text,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
-from streamlog.connectors.databases.postgres_changes import TABLE
+from streamlog.connectors.databases.key_equality import postgresql_type
+from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import INFERRED, Target
-from streamlog.connectors.running.schema_headers import key_versions, value_schema
+from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import SCHEMA_TYPES, types_of
-from streamlog.record import Record
 from streamlog.values.numbers import is_exact
 
 _CSV_TYPES: Final[dict[str, type]] = {
@@ -46,9 +43,9 @@ _CSV_TYPES: Final[dict[str, type]] = {
     "timestamptz": timezone,
 }
 """The class that represents each type during inference. `timezone` represents an aware `datetime`."""
-_decode_key: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 _MYSQL_DECIMAL: Final = (65, 30)
 """The largest precision and scale."""
+_MYSQL_VARCHAR_MAX: Final = 16_383
 
 
 class TableDefinitions:
@@ -59,6 +56,8 @@ class TableDefinitions:
         self._sa = database.sa
         self._key = key
         self._auto_evolve = auto_evolve
+        self._failures: dict[str, str] = {}
+        """For each column that the last call of `widened` could not widen, the database's error."""
 
     def target_for(self, connection: Any, name: TableName, entries: list[RowEntry]) -> Target | None:
         """Return a table that has a column for every field of `entries`, creating it if necessary.
@@ -75,14 +74,11 @@ class TableDefinitions:
             if not types:
                 return None  # only deletions, and nothing to delete
             self._create(connection, name, types, entries)
-        target = Target(self._database, connection, name)
+        target = Target(self._database, connection, name, self._key)
         if target.has_columns_for(entries):
             return target
-        missing = {
-            column: kind
-            for column, kind in self._inferred_types(entries).items()
-            if column not in target.types
-        }
+        types = target.by_column(self._inferred_types(entries))
+        missing = {column: kind for column, kind in types.items() if not target.has_column(column)}
         statements = [
             self._alter(target, f"ADD COLUMN {self._database.quoted(column)} {self._compiled(kind)}")
             for column, kind in missing.items()
@@ -92,64 +88,54 @@ class TableDefinitions:
                 f"table {target.table.fullname!r} has no column {next(iter(missing))!r}. "
                 f"Add it, or set auto_evolve=True: {'; '.join(statements)}"
             )
-        self._check_names(missing)
-        self._execute(connection, statements)
-        return Target(self._database, connection, name)
+        for statement in statements:
+            self._define(connection, self._statement(statement))
+        return Target(self._database, connection, name, self._key)
 
-    def check_keys(self, target: Target, entries: list[RowEntry]) -> None:
-        """Raise ConnectorError if a key has gained a field, so that different keys would share a row."""
-        for entry in entries if self._key is None else ():
-            key = entry.key_in(target.keys)
-            if not isinstance(key, dict) or len(key) < 2 or key.keys().isdisjoint(target.keys):
+    def invalid_name(self, entry: RowEntry, target: Target | None) -> ValueError | None:
+        """Return an error if an entry needs a new column that the database would reject or rename."""
+        dialect = self._database.dialect
+        names = [name for name, value in (entry.fields or {}).items() if value is not None]
+        if target is None and self._key is None and isinstance(entry.key, dict):
+            names += entry.key
+        for name in names:
+            if target is not None and name in target.types:
                 continue
-            versions = None if target.is_inferred else key_versions(entry.record)
-            for name in key if target.is_inferred else versions.added if versions else ():
-                if name not in target.keys and key.get(name) is not None:
-                    raise ConnectorError(
-                        f"the key {json_text(key):.100} has the field {name!r}, which is not in the primary key "
-                        f"of table {target.table.fullname!r}, so different keys would share a row. Add it to "
-                        f"the primary key, or set key={target.keys[0]!r} to ignore it"
-                    )
+            if not _is_column_name(name, dialect):
+                return ValueError(
+                    f"field {name!r:.100} is empty, invalid or too long for a column name; "
+                    "rename it with transform="
+                )
+        return None
 
-    def may_have_other_keys(self, target: Target, records: list[Record]) -> bool:
-        """Return false if `check_keys` would certainly pass. This is faster than creating the entries."""
-        columns = {*target.keys, TABLE}
-        try:
-            return self._key is None and any(
-                not _decode_key(record.key).keys() <= columns
-                for record in records
-                if record.key and record.key[:1] == b"{" and (target.is_inferred or key_versions(record))
-            )
-        except (msgspec.DecodeError, UnicodeDecodeError):
-            return True
-
-    def widened(self, connection: Any, target: Target, entries: list[RowEntry]) -> Target:
-        """Widen columns, where that is allowed, so that they hold the values of `entries`."""
-        types = {}
+    def widened(self, target: Target, entries: list[RowEntry]) -> Target:
+        """Widen columns, where that is allowed and possible, so that they hold the values of `entries`."""
+        types, self._failures = {}, {}
+        cells = {name for entry in entries if entry.cells for name in target.by_column(entry.cells)}
         for name, values in self._misfits(target, entries).items():
-            from_csv = target.is_inferred and any(entry.cells and name in entry.cells for entry in entries)
+            from_csv = target.is_inferred and name in cells
             is_float = target.is_inferred and isinstance(target.types[name], self._sa.Float)
-            if self._auto_evolve or from_csv or is_float:
-                kind = self._wider_type(target, name, values, from_csv)
-                if kind is not None:
+            allowed = self._auto_evolve or from_csv or is_float
+            for kind in self._best_types(target, name, values, from_csv) if allowed else ():
+                if self._widen(target, name, kind):
                     types[name] = kind
                     if from_csv and isinstance(kind, self._sa.String):
                         warn_of_text(name, target.table.fullname)
+                    break
         if not types:
             return target
-        table = TableName(target.table.schema, target.table.name)
-        if self._database.dialect == "sqlite":  # any column can store these values
-            return Target(self._database, connection, table, types)
-        self._execute(connection, [self._widening(target, name, kind) for name, kind in types.items()])
-        return Target(self._database, connection, table)
+        with self._database.transaction() as connection:
+            overrides = types if self._database.dialect == "sqlite" else None
+            return Target(self._database, connection, target.name, self._key, overrides)
 
     def advice(self, target: Target, entry: RowEntry) -> str:
         """Return a sentence that explains how to make a rejected entry fit, or an empty string."""
         for name, values in self._misfits(target, [entry]).items():
-            kind = self._wider_type(target, name, values, to_text=False)
-            if kind is not None and self._database.dialect == "sqlite":
-                return ". Set auto_evolve=True to store it"
-            if kind is not None:
+            for kind in self._best_types(target, name, values, to_text=False):
+                if name in self._failures:
+                    return f". The column could not be widened: {self._failures[name]}"
+                if self._database.dialect == "sqlite":
+                    return ". Set auto_evolve=True to store it"
                 return f". Widen it, or set auto_evolve=True: {self._widening(target, name, kind)}"
         return ""
 
@@ -169,7 +155,8 @@ class TableDefinitions:
         self, connection: Any, name: TableName, types: dict[str, Any], entries: list[RowEntry]
     ) -> None:
         sa, keys = self._sa, self._primary_key(entries)
-        self._check_names([*keys, *types])
+        spellings = {self._spelling(key): key for key in keys}
+        types = {spellings.get(self._spelling(column), column): kind for column, kind in types.items()}
         parts = [
             sa.Column(
                 key,
@@ -181,11 +168,19 @@ class TableDefinitions:
         ]
         parts += [sa.Column(column, kind) for column, kind in types.items() if column not in keys]
         if not keys:
-            parts += [sa.Column(column, sa.BigInteger) for column in ORIGIN if column not in types]
+            parts += [
+                sa.Column(column, sa.BigInteger)
+                for column in ORIGIN
+                if column not in map(self._spelling, types)
+            ]
         if self._database.dialect == "sqlite":
             parts.append(sa.CheckConstraint("1", name=INFERRED))
         options = {"schema": name.schema, "comment": INFERRED, **self.table_options()}
-        sa.Table(name.name, sa.MetaData(), *parts, **options).create(connection)
+        self._define(connection, sa.Table(name.name, sa.MetaData(), *parts, **options).create)
+
+    def _spelling(self, name: str) -> str:
+        """Return a string that is equal for names which cannot be separate columns."""
+        return name if self._database.dialect == "postgresql" else self._database.folded(name)
 
     def _primary_key(self, entries: list[RowEntry]) -> list[str]:
         if self._key is not None:
@@ -195,19 +190,14 @@ class TableDefinitions:
             complete = [key for key in first.all_keys() if None not in key.values()]
             widest = max(complete or [first.key], key=len)
             return list(widest)
-        keyed = [(entry.fields or {}, entry.key) for entry in entries if isinstance(entry.key, str)]
+        keyed = [
+            ({self._spelling(name): value for name, value in (entry.fields or {}).items()}, entry.key)
+            for entry in entries
+            if isinstance(entry.key, str)
+        ]
         if not keyed:
             return []
         return [ALTERNATE_KEY if any(hides_key(fields, key) for fields, key in keyed) else KEY]
-
-    def _check_names(self, names: Iterable[str]) -> None:
-        """Reject column names that PostgreSQL would silently truncate."""
-        limit = self._database.engine.dialect.max_identifier_length
-        for name in names:
-            if not name or (self._database.dialect == "postgresql" and len(name.encode()) > limit):
-                raise ConnectorError(
-                    f"field {name!r:.100} is empty or too long for a column name; rename it with transform="
-                )
 
     def _inferred_types(self, entries: Iterable[RowEntry]) -> dict[str, Any]:
         """Infer column types. A field that is always null gets no column, unless a header gives its type."""
@@ -225,8 +215,11 @@ class TableDefinitions:
                     classes.setdefault(name, set()).add(_CSV_TYPES[declared.types[name]])
                 elif value is not None:
                     classes.setdefault(name, set()).add(_class_of(value))
-        classes = {name: {kind} for name, kind in nulls.items()} | classes
-        return {name: self._type_for(found) for name, found in classes.items()}
+        columns: dict[str, tuple[str, set[type]]] = {}
+        for name, found in ({name: {kind} for name, kind in nulls.items()} | classes).items():
+            if _is_column_name(name, self._database.dialect):
+                columns.setdefault(self._spelling(name), (name, set()))[1].update(found)
+        return {name: self._type_for(found) for name, found in columns.values()}
 
     def _type_for(self, classes: set[type]) -> Any:
         sa = self._sa
@@ -260,12 +253,21 @@ class TableDefinitions:
     # -- wider types -----------------------------------------------------------------------------------------
 
     def _misfits(self, target: Target, entries: list[RowEntry]) -> dict[str, list[Any]]:
-        """Return the values that do not fit, by column."""
+        """Return the values that do not fit, by column. They include those that come from record keys."""
         found: dict[str, list[Any]] = {}
         for entry in entries:
-            for name, value in (entry.fields or {}).items():
-                if entry.cells and not is_parsed_type(self._sa, target.types.get(name)):
-                    value = entry.cells[name]
+            fields, cells = target.by_column(entry.fields or {}), target.by_column(entry.cells or {})
+            values = [
+                (
+                    name,
+                    value if not cells or is_parsed_type(self._sa, target.types.get(name)) else cells[name],
+                )
+                for name, value in fields.items()
+            ]
+            values += [item for item in key_fields(target, entry).items() if fields.get(item[0]) is None]
+            if entry.fields is None:
+                values += target.by_column(entry.new_key or {}).items()
+            for name, value in values:
                 if (
                     value is not None
                     and name in target.converters
@@ -274,55 +276,82 @@ class TableDefinitions:
                     found.setdefault(name, []).append(value)
         return found
 
-    def _wider_type(self, target: Target, name: str, values: list[Any], to_text: bool) -> Any:
-        """Return the narrowest type that holds the most of `values`, or `None` if no type holds any."""
-        if name in target.keys and self._database.dialect != "postgresql":
-            return None
-        best, most = None, 0
-        for kind in self._wider_types(target.types[name], to_text):
+    def _best_types(self, target: Target, name: str, values: list[Any], to_text: bool) -> list[Any]:
+        """Return the wider types that hold any of `values`: those that hold the most first, then the narrowest."""
+        if name in target.domains or (name in target.keys and self._database.dialect != "postgresql"):
+            return []  # another type would lose the constraints of a domain
+        if getattr(target.types[name], "unsigned", False):
+            values = [value for value in values if not str(value).startswith("-")]
+        counted = []
+        for kind in self._wider_types(target, name, values, to_text):
             convert = converter_for(self._sa, kind, self._database.dialect)
-            count = sum(_fits(convert, value) for value in values)
-            if count > most:
-                best, most = kind, count
-        return best
+            counted.append((sum(_fits(convert, value) for value in values), kind))
+        return [kind for count, kind in sorted(counted, key=lambda pair: -pair[0]) if count]
 
-    def _wider_types(self, kind: Any, to_text: bool) -> Iterator[Any]:
-        """Yield the types that hold every value of `kind`, narrowest first."""
-        sa, dialect = self._sa, self._database.dialect
-        if isinstance(kind, sa.Integer) and not getattr(kind, "unsigned", False):
-            yield sa.BigInteger()
+    def _wider_types(self, target: Target, name: str, values: list[Any], to_text: bool) -> Iterator[Any]:
+        """Yield the types that hold every value of a column's type, in order of preference."""
+        sa, dialect, kind = self._sa, self._database.dialect, target.types[name]
+        if isinstance(kind, sa.Integer):
+            yield (
+                _mysql_types().BIGINT(unsigned=True) if getattr(kind, "unsigned", False) else sa.BigInteger()
+            )
         is_float = isinstance(kind, sa.Float)
-        scale = getattr(kind, "scale", None) or 0
-        fits_decimal = dialect == "postgresql" or (not is_float and scale <= _MYSQL_DECIMAL[1])
-        if is_number_type(sa, kind) and fits_decimal:
+        if is_number_type(sa, kind) and dialect == "mysql" and not is_float:
+            digits, scale = getattr(kind, "precision", None) or 0, getattr(kind, "scale", None) or 0
+            precision, scale_max = _MYSQL_DECIMAL
+            yield sa.Numeric(precision, max(scale, min(scale_max, precision - digits + scale)))
+        elif is_number_type(sa, kind) and (dialect == "postgresql" or not is_float):
             yield self._decimal()
         if isinstance(kind, sa.Date):
             yield AnyValue() if dialect == "sqlite" and to_text else self._timestamp()
-        if isinstance(kind, sa.String) and not isinstance(kind, sa.Enum):
-            yield self._text()
+        if isinstance(kind, sa.String):
+            if not isinstance(kind, sa.Enum) and not hasattr(kind, "values"):
+                yield from self._longer_strings(target.table.columns[name], values)
         elif to_text:
             yield AnyValue(is_float) if dialect == "sqlite" else self._text()
 
-    def _widening(self, target: Target, name: str, kind: Any) -> str:
-        column, quoted, compiled = (
-            target.table.columns[name],
-            self._database.quoted(name),
-            self._compiled(kind),
-        )
-        if self._database.dialect == "postgresql":  # a direct cast would round floats to 15 digits
-            return self._alter(
-                target, f"ALTER COLUMN {quoted} TYPE {compiled} USING {quoted}::text::{compiled}"
-            )
-        # MODIFY replaces the whole definition, so the default, comment and collation must be repeated.
-        dialect, declared = self._database.engine.dialect, column.type
-        if isinstance(declared, self._sa.String):
-            kind = _mysql_types().LONGTEXT(charset=declared.charset, collation=declared.collation)
-        column.type = kind
+    def _longer_strings(self, column: Any, values: list[Any]) -> Iterator[Any]:
+        """Yield string types. MySQL's TEXT cannot have a plain default, or be indexed in full."""
+        is_indexed = column.primary_key or any(column.name in index.columns for index in column.table.indexes)
+        if self._database.dialect != "mysql" or (column.server_default is None and not is_indexed):
+            yield self._text()
+            return
+        limit = mysql.KEY_CHARACTERS_MAX if is_indexed else _MYSQL_VARCHAR_MAX
+        as_text = converter_for(self._sa, self._sa.Text(), "mysql")
+        longest = {
+            size.bit_length(): size for size in sorted(len(as_text(one)) for one in values) if size <= limit
+        }
+        for bits, size in longest.items():  # spare room avoids an ALTER TABLE for every additional character
+            yield from map(self._sa.String, dict.fromkeys((min(2**bits, limit), size)))
+        if not is_indexed:
+            yield self._text()
+
+    def _widen(self, target: Target, name: str, kind: Any) -> bool:
+        """Change a column's type, and return whether the database allowed it. A foreign key or view may not."""
+        if self._database.dialect == "sqlite":  # any column can store these values
+            return True
+        statement = self._statement(self._widening(target, name, kind))
         try:
-            definition = str(self._sa.schema.CreateColumn(column).compile(dialect=dialect))
-        finally:
-            column.type = declared
-        return self._alter(target, f"MODIFY {definition.replace('%%', '%')}")
+            with self._database.transaction() as connection:
+                self._define(connection, statement)
+        except ConnectorError as error:
+            self._failures[name] = str(error)
+            return False
+        return True
+
+    def _widening(self, target: Target, name: str, kind: Any) -> str:
+        """Return the statement that changes a column's type and nothing else."""
+        table, quoted = self._database.qualified(target.table), self._database.quoted(name)
+        compiled = self._compiled(kind).removesuffix(" UNSIGNED")
+        with self._database.transaction() as connection:
+            if self._database.dialect == "mysql":
+                definition = self._statement(f"SHOW CREATE TABLE {table}")(connection).one()[1]
+                return self._alter(target, f"MODIFY {mysql.retyped(definition, name, compiled)}")
+            _, collation, _ = postgresql_type(self._database, connection, target.table.columns[name])
+        # A direct cast would round floats to 15 digits.
+        return self._alter(
+            target, f"ALTER COLUMN {quoted} TYPE {compiled}{collation} USING {quoted}::text::{compiled}"
+        )
 
     # -- statements ------------------------------------------------------------------------------------------
 
@@ -332,9 +361,37 @@ class TableDefinitions:
     def _alter(self, target: Target, action: str) -> str:
         return f"ALTER TABLE {self._database.qualified(target.table)} {action}"
 
-    def _execute(self, connection: Any, statements: list[str]) -> None:
-        for statement in statements:
-            connection.execute(self._sa.text(statement.replace(":", "\\:")))
+    def _statement(self, statement: str) -> Callable[[Any], Any]:
+        """Return a function that executes a statement on a connection, without substituting parameters."""
+        return lambda connection: connection.exec_driver_sql(
+            statement, execution_options={"no_parameters": True}
+        )
+
+    def _define(self, connection: Any, execute: Callable[[Any], Any]) -> None:
+        """Create or alter a table. Raise `ConnectorError` if the database rejects the definition."""
+        try:
+            with self._database.errors():
+                try:
+                    execute(connection)
+                except self._sa.exc.DBAPIError as error:
+                    if (
+                        self._database.dialect != "mysql"
+                        or mysql.error_code(error.orig) != mysql.ROW_TOO_LARGE
+                    ):
+                        raise
+                    # InnoDB assumes that every string is long. A row that really is too large is still rejected.
+                    connection.exec_driver_sql("SET SESSION innodb_strict_mode = OFF")
+                    execute(connection)
+        except ValueError as error:
+            raise ConnectorError(str(error)) from None
+
+
+def _is_column_name(name: str, dialect: str) -> bool:
+    if not name or "\0" in name:
+        return False
+    if dialect == "mysql":
+        return len(name) <= 64 and not name[-1].isspace() and max(name) <= "\uffff"
+    return dialect == "sqlite" or len(name.encode()) <= 63  # PostgreSQL would silently truncate it
 
 
 class _LongInteger:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
+from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.column_values import (
+    AnyValue,
     Converter,
     converter_for,
     is_number_type,
@@ -14,10 +16,10 @@ from streamlog.connectors.databases.column_values import (
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
+from streamlog.connectors.databases.key_equality import KeyEquality
 from streamlog.connectors.databases.row_shapes import shape_of
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.errors import ConnectorError
-from streamlog.values.keys import is_typed_string
 
 INFERRED: Final = "streamlog_inferred_types"
 """The marker of a table that the sink created: its comment, or the name of a constraint on SQLite."""
@@ -27,7 +29,19 @@ _IS_REFERENCED: Final = {
     "mysql": "SELECT 1 FROM information_schema.referential_constraints WHERE referenced_table_name = :name "
     "AND unique_constraint_schema = COALESCE(:schema, DATABASE()) LIMIT 1",
 }
-_LOOKUPS_MAX: Final = 900
+_UNIQUE_INDEXES: Final = {
+    "postgresql": "SELECT indexrelid, attname, NULL FROM pg_index LEFT JOIN pg_attribute ON attrelid = indrelid "
+    "AND attnum = ANY ((CAST(indkey AS int2[]))[0 : indnkeyatts - 1]) WHERE indrelid = CAST(:qualified AS regclass) "
+    "AND indisunique AND indisvalid AND indpred IS NULL AND indexprs IS NULL",
+    "mysql": "SELECT index_name, IF(sub_part IS NULL, column_name, NULL), NULL FROM information_schema.statistics "
+    "WHERE table_schema = COALESCE(:schema, DATABASE()) AND table_name = :name AND non_unique = 0",
+    "sqlite": "SELECT i.name, c.name, c.coll FROM pragma_index_list(:name) i, pragma_index_xinfo(i.name) c "
+    'WHERE i."unique" AND NOT i.partial AND c."key"',
+}
+"""The index, name and collation of each column in a unique index. An expression or a prefix has no name."""
+_SQLITE_OTHER_TYPES: Final = (
+    "SELECT name FROM pragma_table_info(:name) WHERE type NOT LIKE 'NUM%' AND type NOT LIKE 'DEC%'"
+)
 _TRANSACTIONAL_ENGINES: Final = ("innodb", "rocksdb", "ndbcluster")
 
 
@@ -39,33 +53,53 @@ class Target:
     """An existing table, with a value converter for each column."""
 
     def __init__(
-        self, database: Database, connection: Any, name: TableName, widened: Mapping[str, Any] | None = None
+        self,
+        database: Database,
+        connection: Any,
+        name: TableName,
+        key: str | None,
+        widened: Mapping[str, Any] | None = None,
     ) -> None:
-        """Read a table's definition. `widened` overrides declared types, which SQLite cannot change.
+        """Read a table's definition.
+
+        Args:
+            database: The database that holds the table.
+            connection: An open connection to it.
+            name: The table.
+            key: The sink's `key` option.
+            widened: Types that override the declared ones, which SQLite cannot change.
 
         Raises:
             ConnectorError: The table does not support transactions.
         """
-        self._sa = sa = database.sa
+        sa = database.sa
+        self.name = name
         self.table = table = sa.Table(
             name.name, sa.MetaData(), schema=name.schema, autoload_with=connection, resolve_fks=False
         )
-        self.keys = [str(column.name) for column in table.primary_key]
+        names = {"qualified": database.qualified(table), **name._asdict()}
+        self.rows_name = f"the rows of table {table.fullname!r}"
         self.types: dict[str, Any] = {
             str(column.name): _base_type(sa, column.type) for column in table.columns
         }
+        if database.dialect == "sqlite":  # SQLAlchemy reads an unknown type, such as UUID, as NUMERIC
+            others = connection.scalars(sa.text(_SQLITE_OTHER_TYPES), names)
+            self.types.update({one: AnyValue() for one in others if type(self.types.get(one)) is sa.NUMERIC})
         self.types.update(widened or {})
         self.is_inferred = INFERRED in (table.comment, *(constraint.name for constraint in table.constraints))
         """Whether the sink chose the column types."""
-        self.may_equate_characters = database.dialect == "mysql" and not self.is_inferred
-        """Whether the collation may equate unrelated characters, as `utf8mb4_general_ci` does all emoji."""
-        self.has_unique_columns = any(index.unique for index in table.indexes)
-        """Whether a MySQL table has a unique index besides its primary key."""
+        self.domains = {column.name for column in table.columns if hasattr(column.type, "data_type")}
+        self._ignores_case = database.dialect != "postgresql"
+        """Whether two columns cannot differ in case alone."""
+        self._fold = database.folded
+        self._by_case: dict[str, str | None] = {}
+        for column in self.types if self._ignores_case or not self.is_inferred else ():
+            self._by_case[self._fold(column)] = None if self._fold(column) in self._by_case else column
+        self._choose_keys(database, connection, names, key)
         self.foreign_keys: list[dict[str, Any]] = []
         self.is_referenced = False
         if database.dialect != "sqlite":  # SQLite does not enforce foreign keys by default
             self.foreign_keys = sa.inspect(connection).get_foreign_keys(name.name, name.schema)
-            names = {"qualified": database.qualified(table), **name._asdict()}
             self.is_referenced = bool(connection.scalar(sa.text(_IS_REFERENCED[database.dialect]), names))
         engine = table.kwargs.get(f"{database.engine.dialect.name}_engine")
         if engine and engine.lower() not in _TRANSACTIONAL_ENGINES:
@@ -73,15 +107,56 @@ class Target:
                 f"table {table.fullname!r} uses {engine}, which has no transactions. "
                 f"Convert it: ALTER TABLE {database.qualified(table)} ENGINE = InnoDB"
             )
+        self._prepare_columns(database, widened or {})
+        self.has_quoted_keys = False
+        kind = self.types[self.keys[0]] if len(self.keys) == 1 else None
+        self.has_integer_key = isinstance(kind, sa.Integer)
+        if isinstance(kind, sa.String) and not isinstance(kind, sa.Enum):
+            text = table.columns[self.keys[0]]
+            if database.dialect == "postgresql":  # LIKE needs a deterministic collation
+                text = sa.cast(text, sa.Text).collate("C")
+            self.has_quoted_keys = bool(connection.scalar(sa.select(1).where(text.like('"%')).limit(1)))
+
+    def _choose_keys(self, database: Database, connection: Any, names: Fields, key: str | None) -> None:
+        """Choose the columns that identify a row: those that `key` names if they are unique, or the primary key."""
+        found: dict[object, dict[Any, str | None]] = {}
+        for index, column, collation in connection.execute(
+            database.sa.text(_UNIQUE_INDEXES[database.dialect]), names
+        ):
+            found.setdefault(index, {})[column] = collation
+        primary = [str(column.name) for column in self.table.primary_key]
+        unique = [columns for columns in found.values() if None not in columns]
+        self.unique_columns = [next(iter(columns)) for columns in unique if len(columns) == 1]
+        wanted = [] if key is None else [key] if key in self.types else key.split(",")
+        wanted = list(
+            self.by_column(dict.fromkeys(name if name in self.types else name.strip() for name in wanted))
+        )
+        self.has_named_key = bool(wanted) and set(wanted) in map(set, (primary, *unique))
+        self.keys: list[str] = wanted if self.has_named_key else primary
+        """The columns that identify a row."""
+        index = next((columns for columns in unique if columns.keys() == set(self.keys)), {})
+        self.collations = {name: index.get(name) for name in self.keys}
+        """On SQLite, the collation of each key column in its index, which may differ from the column's."""
+        self.has_other_unique_index = len(found) > bool(index)
+        self.equality = KeyEquality(database, connection, self.table, self.collations)
+
+    def _prepare_columns(self, database: Database, widened: Mapping[str, Any]) -> None:
+        sa, table = database.sa, self.table
         for column in table.columns:
             column.type = _encoded_type(sa, column.type)
             if isinstance(column.type, sa.JSON):
                 column.type.none_as_null = True  # store a missing field as SQL NULL, not JSON null
-            elif widened and column.name in widened:
+            elif column.name in widened:
                 kind = widened[column.name]
                 column.type = kind if isinstance(kind, sa.DateTime) else sa.types.NullType()
             elif database.dialect == "sqlite" and is_number_type(sa, column.type):
                 column.type = sa.types.NullType()  # SQLAlchemy would round large integers to floats
+            elif database.dialect == "mysql" and isinstance(column.type, sa.TIMESTAMP):
+                column.type = mysql.timestamp_type(sa, database.session)
+        self.identities = {
+            column.name for column in table.columns if column.identity and column.identity.always
+        }
+        """The columns that are GENERATED ALWAYS AS IDENTITY. An insert can set them, but an update cannot."""
         writable = [column for column in table.columns if column.computed is None]
         self.converters: dict[str, Converter] = {
             str(column.name): converter_for(sa, self.types[column.name], database.dialect)
@@ -90,57 +165,46 @@ class Target:
         self.defaulted = [
             str(column.name)
             for column in writable
-            if column.primary_key or not column.nullable or column.server_default is not None
+            if column.primary_key
+            or column.name in self.keys
+            or not column.nullable
+            or column.server_default is not None
         ]
         """The columns that are left to the database if a row omits them. The others are set to NULL."""
         self.required = {
             str(column.name) for column in writable if not column.nullable and column.server_default is None
         }
         """The columns without which a row cannot be inserted."""
-        self.shape = shape_of(sa, table, self.converters) if database.dialect == "postgresql" else None
-        self._has_quoted_keys = False
-        if len(self.keys) == 1 and isinstance(kind := self.types[self.keys[0]], sa.String):
-            quoted = sa.select(1).where(table.columns[self.keys[0]].like('"%')).limit(1)
-            self._has_quoted_keys = not isinstance(kind, sa.Enum) and bool(connection.scalar(quoted))
+        self.shape = (
+            shape_of(sa, table, self.keys, self.converters) if database.dialect == "postgresql" else None
+        )
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
+
+    def by_column(self, fields: Any) -> Fields:
+        """Return fields under the names of their columns, which may be in another case."""
+        if fields.keys() <= self.types.keys():
+            return fields  # type: ignore[no-any-return]
+        renamed: Fields = {}
+        for name, value in fields.items():
+            column = name if name in self.types else self._by_case.get(self._fold(name))
+            is_taken = column != name and (column in fields or column in renamed)
+            renamed[name if column is None or is_taken else column] = value
+        return renamed
+
+    def has_column(self, name: str) -> bool:
+        """Return whether the table has this column, or one that prevents adding it."""
+        return name in self.types or (self._ignores_case and self._fold(name) in self._by_case)
 
     def has_columns_for(self, entries: Iterable[RowEntry]) -> bool:
         """Return whether the table has a column for every non-null field."""
         known = self.types.keys()
-        return not any(
-            value is not None and name not in known
+        return all(
+            value is None or self.has_column(name)
             for entry in entries
             if entry.fields and not entry.fields.keys() <= known
-            for name, value in entry.fields.items()
+            for name, value in self.by_column(entry.fields).items()
         )
-
-    def adopt_stored_keys(self, database: Database, entries: list[RowEntry]) -> None:
-        """Give entries the spelling of their key that the table's text key column already has, if any."""
-        if len(self.keys) != 1 or not isinstance(self.types[self.keys[0]], self._sa.String):
-            return
-        column, choices = self.table.columns[self.keys[0]], []
-        for entry in entries:
-            key = entry.key
-            if isinstance(key, str):
-                if self._has_quoted_keys and (is_typed_string(key.encode()) or entry.record.key[:1] == b'"'):
-                    choices.append((entry, [key, f'"{key}"']))
-            elif key and column.name not in key and entry.record.headers:
-                versions = entry.all_keys()
-                if len(versions) > 1 and not any(column.name in version for version in versions):
-                    choices.append((entry, [json_text(version) for version in reversed(versions)]))
-        wanted = list({spelling for _, spellings in choices for spelling in spellings})
-        if not wanted:
-            return
-        stored: set[str] = set()
-        with database.transaction() as connection:
-            for start in range(0, len(wanted), _LOOKUPS_MAX):
-                some = wanted[start : start + _LOOKUPS_MAX]
-                stored.update(connection.scalars(self._sa.select(column).where(column.in_(some))))
-        for entry, spellings in choices:
-            own = entry.key if isinstance(entry.key, str) else json_text(entry.key)
-            entry.key = next((spelling for spelling in spellings if spelling in stored), own)
-            stored.add(entry.key)
 
     def written_columns(self, row: Fields) -> list[str]:
         """Return the columns that a statement for this row sets."""
@@ -150,16 +214,21 @@ class Target:
         """Convert the fields that have a writable column.
 
         Args:
-            fields: The values by column name.
+            fields: The values by field name.
             cells: The original strings of a CSV row. Text columns get these instead of the typed values.
 
         Raises:
             ColumnTypeError: A value does not fit its column.
+            ValueError: Two fields belong to the same column.
         """
         row = {}
         converters = self.converters
+        if not fields.keys() <= converters.keys():
+            fields, cells = self.by_column(fields), cells and self.by_column(cells)
         for name, value in fields.items():
             if name not in converters:
+                if value is not None and name not in self.types and self.has_column(name):
+                    raise ValueError(f"field {name!r} differs from another field only in case")
                 continue
             if cells is not None and name not in self._parsed:
                 value = cells[name]
@@ -172,38 +241,12 @@ class Target:
         return row
 
     def row_of(self, entry: RowEntry) -> Fields:
-        """Return an entry's row, including its key. Raise `ValueError` if the entry does not fit."""
+        """Return the row that an entry's fields describe. Raise `ValueError` if they do not fit."""
         row = self.converted(entry.fields or {}, entry.cells)
-        key = entry.key_in(self.keys)
         if self._origin:
             numbers = (entry.record.partition, entry.record.offset, entry.record.timestamp)
             row = {**{name: numbers[index] for name, index in self._origin}, **row}
-        if key is None or not self.keys or None not in map(row.get, self.keys):
-            return row
-        if isinstance(key, dict) and not key.keys().isdisjoint(self.keys):
-            row.update(self.converted({name: key[name] for name in self.keys if name in key}))
-        elif len(self.keys) == 1:
-            [name] = self.keys
-            key = key if isinstance(key, str) else json_text(key)
-            is_integer = isinstance(self.types[name], self._sa.Integer)
-            row.update(self.converted({name: int(key) if is_integer else key}))
-        if self.key_of(row) is None:
-            raise ValueError(
-                f"the record has no value for {', '.join(self.keys)}, the primary key of {self.table.fullname}"
-            )
         return row
-
-    def key_of(self, row: Fields) -> object | None:
-        """Return the row's primary key, or `None` if any part of it is missing."""
-        if len(self.keys) == 1:
-            value = row.get(self.keys[0])
-            return value if type(value) in (int, str) else _hashable(value)
-        values = tuple(_hashable(row.get(name)) for name in self.keys)
-        return None if None in values or not values else values
-
-
-def _hashable(value: Any) -> object:
-    return json_text(value) if isinstance(value, (dict, list)) else value
 
 
 def _base_type(sa: Any, kind: Any) -> Any:

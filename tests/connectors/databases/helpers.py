@@ -63,3 +63,13 @@ def export(
         sink = connectors.sql(url, table, key=key, auto_evolve=auto_evolve)
         worker.sink("export", sink, topics, **options)
         worker.run(stop_at_end=True)
+
+
+def dialect_of(url: str) -> str:
+    return url.partition(":")[0]
+
+
+def rejected(cluster, url: str, **options) -> list[bytes | None]:
+    """Export the topic `t` with a dead-letter topic, and return the keys of all dead letters so far."""
+    export(cluster, url, "t", errors_deadletterqueue_topic_name="letters", **options)
+    return [letter.key for letter in dead_letters(cluster)]

@@ -17,7 +17,9 @@ from tests.connectors.conftest import cluster
 from tests.connectors.databases import (
     test_column_types,
     test_query_source,
+    test_random_rows,
     test_registered_rows,
+    test_row_identity,
     test_sql_sink,
 )
 from tests.connectors.databases.helpers import dead_letters, engine_for, export, run, sa, send, send_records
@@ -27,7 +29,14 @@ __all__ = ["cluster"]
 
 globals().update(
     (name, test)
-    for module in (test_column_types, test_query_source, test_registered_rows, test_sql_sink)
+    for module in (
+        test_column_types,
+        test_query_source,
+        test_random_rows,
+        test_registered_rows,
+        test_row_identity,
+        test_sql_sink,
+    )
     for name, test in vars(module).items()
     if name.startswith("test_") and "url" in test.__code__.co_varnames[: test.__code__.co_argcount]
 )

@@ -1,0 +1,243 @@
+"""Decide which row each record changes, by one rule for inserts, updates and tombstones.
+
+The key columns (`Target.keys`) take their values from the fields of the same name, or else from the record key.
+That is consistent only while fields and record keys agree. Once a row has been written whose fields contradict
+its record key, the table is *identified by fields*: a record key no longer selects a row, so tombstones and
+records without those fields are rejected. The sink stores this decision together with the row.
+
+    key 7  {"id": 7}   row 7         key 8  {"id": 1}   row 1; the table is now identified by fields
+    key 7  tombstone   deletes it    key 1  tombstone   rejected, because row 1 belongs to key 8
+
+A record key that the key columns cannot hold selects no row in any case, so it decides nothing.
+"""
+
+from __future__ import annotations
+
+import re
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from streamlog.connectors.databases.column_values import json_text
+from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, Fields, RowEntry
+from streamlog.connectors.databases.row_changes import Change, change_of
+from streamlog.connectors.databases.tables import Target
+from streamlog.connectors.running.refusals import Refusal
+from streamlog.connectors.running.schema_headers import key_versions
+from streamlog.errors import ConnectorError
+from streamlog.runtime import WARNING, Logger
+from streamlog.values.keys import is_typed_string
+
+_LOOKUPS_MAX: Final = 900
+_INTEGER: Final = re.compile(r"\s*[+-]?[0-9]{1,100}\s*")
+
+
+class Identified(NamedTuple):
+    """The changes that a batch makes to one table."""
+
+    changes: list[Change]
+    refused: list[Refusal]
+    is_by_fields: bool
+    """Whether the table is identified by fields once the changes have been applied."""
+
+
+class RowIdentity:
+    """Match the records of one sink with rows, and warn if their keys cannot identify rows."""
+
+    def __init__(self, database: Database, key: str | None) -> None:
+        self._database = database
+        self._key = key
+        self._warned: set[tuple[str, str]] = set()
+
+    def changes(self, target: Target, entries: list[RowEntry], is_by_fields: bool) -> Identified:
+        """Convert entries to changes.
+
+        Raises:
+            ConnectorError: A key has gained a field, so that different keys would share a row.
+        """
+        self._check_keys(target, entries)
+        self._adopt_stored_keys(target, entries)
+        rows: list[tuple[RowEntry, Fields, bool]] = []
+        doubts: list[tuple[RowEntry, Fields, Fields]] = []
+        errors: dict[int, Exception] = {}
+        for entry in entries:
+            try:
+                row = target.row_of(entry)
+                is_complete = None not in map(row.get, target.keys)
+                key = self._key_in_doubt(target, entry, row) if is_complete else _fill(target, entry, row)
+                if key:
+                    doubts.append((entry, row, key))
+                rows.append((entry, row, not is_complete and entry.key not in (None, {})))
+            except ValueError as error:
+                errors[id(entry)] = error
+        for entry, key in _contradicted(target, doubts):
+            fields = target.by_column(entry.fields or {})
+            problem = f"the key {json_text(entry.key):.100} differs from the record's {', '.join(key)}"
+            if self._is_record_key(target) or (entry.fields and None in map(fields.get, target.keys)):
+                errors[id(entry)] = ValueError(f"{problem}, which identifies {target.rows_name}")
+            else:
+                is_by_fields = True
+                self._warn_of_fields(target, "keys", problem, "all tombstones")
+        changes = []
+        keys = target.equality.keys_of([row for _, row, _ in rows])
+        for (entry, row, needs_key), row_key in zip(rows, keys, strict=True):
+            try:
+                if needs_key and is_by_fields:
+                    raise ValueError(
+                        f"the record has only its key, but {target.rows_name} are identified by the field "
+                        f"{', '.join(target.keys)}, which has differed from the key in other records"
+                    )
+                changes.append(change_of(target, entry, row, row_key))
+            except ValueError as error:
+                errors[id(entry)] = error
+        refused = [(entry.record, errors[id(entry)]) for entry in entries if id(entry) in errors]
+        return Identified(changes, refused, is_by_fields)
+
+    def check_option(self, target: Target) -> None:
+        """Warn if the `key` option cannot identify the table's rows."""
+        if self._key is not None and not target.has_named_key:
+            effect = (
+                f"its primary key ({', '.join(target.keys)}) is used" if target.keys else "rows are appended"
+            )
+            message = (
+                f"key={self._key!r} is not a unique column of table {target.table.fullname!r}, so {effect}"
+            )
+            self._warn(target, "option", message)
+
+    def has_warned(self, target: Target) -> bool:
+        """Return whether the user knows that record keys do not identify the table's rows."""
+        return (target.table.fullname, "keys") in self._warned
+
+    def _is_record_key(self, target: Target) -> bool:
+        """Return whether the sink created the key column to hold the record key."""
+        return self._key is None and target.is_inferred and target.keys in ([KEY], [ALTERNATE_KEY])
+
+    def _key_in_doubt(self, target: Target, entry: RowEntry, row: Fields) -> Fields:
+        """For a row whose fields have all key columns, return the record key if it is spelled differently."""
+        if entry.key in (None, {}) or not target.keys:
+            return {}
+        if len(target.keys) == 1 and entry.key == str(row[target.keys[0]]):
+            return {}
+        key: Fields = {}
+        with suppress(ValueError):
+            key = target.converted(key_fields(target, entry))
+        if len(key) < len(target.keys):
+            problem = f"the key {json_text(entry.key):.100} does not fit the key columns"
+            self._warn_of_fields(target, "unfit", problem, "tombstones with such keys")
+        return {name: value for name, value in key.items() if value is not None and value != row[name]}
+
+    def _check_keys(self, target: Target, entries: list[RowEntry]) -> None:
+        """Report keys that the table cannot tell apart."""
+        table, keys = target.table.fullname, set(target.keys)
+        if not keys and any(entry.key not in (None, {}) for entry in entries):
+            remedy = f"Set key={target.unique_columns[0]!r}" if target.unique_columns else "Add a primary key"
+            self._warn(
+                target,
+                "keys",
+                f"table {table!r} has no primary key, so records with the same key become separate rows and "
+                f"tombstones delete nothing. {remedy} to keep one row for each key",
+            )
+        for entry in entries if keys and not target.has_named_key else ():
+            if not isinstance(entry.key, dict) or entry.key.keys() == keys:
+                continue
+            key = target.by_column(entry.key_in(target.keys))
+            extra = [name for name, value in key.items() if name not in keys and value is not None]
+            if not extra or keys.isdisjoint(key):
+                continue
+            versions = key_versions(entry.record)
+            added = extra if target.is_inferred else [n for n in extra if versions and n in versions.added]
+            message = (
+                f"the key {json_text(key):.100} has the field {(added or extra)[0]!r}, which is not in the "
+                f"primary key of table {table!r}, so different keys would share a row. Add it to "
+                f"the primary key, or set key={','.join(target.keys)!r} to ignore it"
+            )
+            if added and self._key is None:
+                raise ConnectorError(message)
+            self._warn(target, "extra field", message)
+
+    def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
+        """Give entries the spelling of their key that the table's text key column already has, if any."""
+        sa = self._database.sa
+        if len(target.keys) != 1 or not isinstance(target.types[target.keys[0]], sa.String):
+            return
+        column, choices = target.table.columns[target.keys[0]], []
+        for entry in entries:
+            key = entry.key
+            if isinstance(key, str):
+                if target.has_quoted_keys and (is_typed_string(key.encode()) or entry.record.key[:1] == b'"'):
+                    choices.append((entry, [key, f'"{key}"']))
+            elif key and column.name not in key:
+                versions = entry.all_keys()
+                if (len(versions) > 1 or column.name in target.by_column(key)) and not any(
+                    column.name in version for version in versions
+                ):
+                    choices.append((entry, [json_text(version) for version in reversed(versions)]))
+        wanted = list({spelling for _, spellings in choices for spelling in spellings})
+        if not wanted:
+            return
+        stored: set[str] = set()
+        with self._database.transaction() as connection:
+            for start in range(0, len(wanted), _LOOKUPS_MAX):
+                some = wanted[start : start + _LOOKUPS_MAX]
+                stored.update(connection.scalars(sa.select(column).where(column.in_(some))))
+        for entry, spellings in choices:
+            own: Any = entry.key
+            if isinstance(own, dict) and column.name not in target.by_column(own):
+                own = json_text(own)
+            entry.key = next((spelling for spelling in spellings if spelling in stored), own)
+            if isinstance(entry.key, str):
+                stored.add(entry.key)
+
+    def _warn_of_fields(self, target: Target, kind: str, problem: str, rejected: str) -> None:
+        self._warn(
+            target,
+            kind,
+            f"{problem}. The fields identify {target.rows_name} by {', '.join(target.keys)}, so {rejected} "
+            "are rejected. To delete rows, set key= to a unique column that holds the record key",
+        )
+
+    def _warn(self, target: Target, kind: str, message: str) -> None:
+        if (target.table.fullname, kind) not in self._warned:
+            self._warned.add((target.table.fullname, kind))
+            Logger("streamlog.connectors").log(WARNING, "%s", message)
+
+
+def key_fields(target: Target, entry: RowEntry) -> Fields:
+    """Return the values that an entry's record key has for the key columns, before their conversion."""
+    key = entry.key_in(target.keys)
+    if isinstance(key, dict):
+        fields = target.by_column(key)
+        if not key or not fields.keys().isdisjoint(target.keys):
+            return {name: fields[name] for name in target.keys if name in fields}
+        key = json_text(key)
+    if key is None or len(target.keys) != 1:
+        return {}
+    return {target.keys[0]: int(key) if target.has_integer_key and _INTEGER.fullmatch(key) else key}
+
+
+def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:
+    """Complete a row's key columns from the record key, and return the values that differ from the row's.
+
+    Raises:
+        ValueError: The record has a key, but it does not complete the row.
+    """
+    if entry.key in (None, {}):
+        return {}
+    key = target.converted(key_fields(target, entry))
+    differing = {}
+    for name in target.keys:
+        if row.get(name) is None:
+            row[name] = key.get(name)
+            if row[name] is None:
+                raise ValueError(f"the record has no value for {name}, which identifies {target.rows_name}")
+        elif key.get(name) not in (None, row[name]):
+            differing[name] = key[name]
+    return differing
+
+
+def _contradicted(
+    target: Target, doubts: list[tuple[RowEntry, Fields, Fields]]
+) -> list[tuple[RowEntry, Fields]]:
+    """Of entries with their rows and differently spelled keys, return those whose keys really differ."""
+    keys = target.equality.keys_of([one for _, row, key in doubts for one in (row, {**row, **key})])
+    return [(entry, key) for at, (entry, _, key) in enumerate(doubts) if keys[2 * at] != keys[2 * at + 1]]

@@ -1,0 +1,133 @@
+"""The SQL sink identifies rows in the same way for inserts, updates and tombstones."""
+
+from __future__ import annotations
+
+import pytest
+
+from streamlog.errors import ConnectorError
+from tests.connectors.databases.helpers import dialect_of, export, rejected, run, send
+
+
+@pytest.mark.parametrize("count", [1, 60])
+def test_tombstone_never_deletes_the_row_of_another_key(cluster, url: str, count: int, caplog) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, name VARCHAR(9))")
+    send(cluster, "t", *[(b"7", {"id": 1, "name": "ann"}), (b"8", {"id": 7, "name": "bob"})] * count)
+    export(cluster, url, "t")
+    assert caplog.text.count("tombstones are rejected") == 1
+    send(cluster, "t", (b"7", None), (b"1", {"name": "eve"}), (b"9", {"id": 9, "name": "cid"}))
+    assert rejected(cluster, url) == [b"7", b"1"]
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, "ann"), (7, "bob"), (9, "cid")]
+
+
+def test_emptied_table_is_identified_by_record_keys_again(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+    send(cluster, "t", (b"7", {"id": 1}))
+    export(cluster, url, "t")
+    run(url, "DELETE FROM t")
+    send(cluster, "t", (b"1", {"n": 1}), (b"2", {"n": 2}), (b"1", None))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(2, 2)]
+    assert run(url, "SELECT count(*) FROM streamlog_offsets") == [(1,)]
+
+
+def test_rejected_record_decides_nothing(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT CHECK (n > 0))")
+    send(cluster, "t", (b"1", {"id": 1, "n": 1}), (b"7", {"id": 2, "n": 0}))
+    assert rejected(cluster, url) == [b"7"]
+    send(cluster, "t", (b"1", None))
+    assert rejected(cluster, url) == [b"7"]
+    assert run(url, "SELECT * FROM t") == []
+
+
+def test_field_cannot_take_over_the_column_of_the_record_key(cluster, url: str) -> None:
+    send(cluster, "t", (b"a", {"n": 1}))
+    export(cluster, url, "t")
+    send(cluster, "t", (b"b", {"key": "a", "n": 2}))
+    assert rejected(cluster, url) == [b"b"]
+    assert run(url, "SELECT * FROM t") == [("a", 1)]
+
+
+def test_key_completes_fields_but_does_not_override_them(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (a INT, b INT, PRIMARY KEY (a, b))")
+    send(cluster, "t", (b'{"a":1}', {"b": 2}), (b'{"a":3,"b":4}', {"b": 5}), (b'{"a":1}', None))
+    assert rejected(cluster, url) == [b'{"a":3,"b":4}', b'{"a":1}']
+    assert run(url, "SELECT * FROM t") == [(1, 2)]
+
+
+@pytest.mark.parametrize(
+    ("columns", "key", "record_key", "warning"),
+    [
+        ("id INT UNIQUE, n INT", None, b"1", "tombstones delete nothing. Set key='id'"),
+        ("id INT PRIMARY KEY, n INT", "n", b"1", "key='n' is not a unique column"),
+        ("id INT PRIMARY KEY, n INT", None, b"ann", "does not fit the key columns"),
+        ("id INT PRIMARY KEY, n INT", None, b'{"id":1,"region":"eu"}', "different keys would share a row"),
+    ],
+)
+def test_keys_that_cannot_identify_rows_are_reported(
+    cluster, url: str, columns, key, record_key, warning, caplog
+):
+    run(url, f"CREATE TABLE t ({columns})")
+    send(cluster, "t", (record_key, {"id": 1, "n": 1}), *((None, {"id": n, "n": n}) for n in range(2, 61)))
+    export(cluster, url, "t", key=key)
+    assert caplog.text.count(warning) == 1
+    assert run(url, "SELECT count(*) FROM t") == [(60,)]
+
+
+def test_key_of_a_created_table_cannot_gain_a_field(cluster, url: str) -> None:
+    send(cluster, "t", (b'{"id":1}', {"n": 1}))
+    export(cluster, url, "t")
+    send(cluster, "t", (b'{"id":1,"region":"eu"}', {"n": 2}))
+    with pytest.raises(ConnectorError, match="'region', which is not in the primary key"):
+        export(cluster, url, "t")
+
+
+def test_rows_without_a_value_in_the_named_column_are_appended(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT UNIQUE, n INT)")
+    send(cluster, "t", *((None, {"id": None, "n": n}) for n in range(60)))
+    export(cluster, url, "t", key="id")
+    assert run(url, "SELECT count(*) FROM t") == [(60,)]
+
+
+def test_row_under_the_json_of_its_key_is_still_found(cluster, url: str) -> None:
+    """Earlier releases stored the whole key if its field was spelled in another case than the column."""
+    run(
+        url,
+        "CREATE TABLE t (id VARCHAR(20) PRIMARY KEY, n INT)",
+        r"""INSERT INTO t VALUES ('{"ID"\:1}', 0)""",
+    )
+    send(cluster, "t", (b'{"ID":1}', {"n": 1}), (b'{"ID":2}', {"n": 2}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY n") == [('{"ID":1}', 1), ("2", 2)]
+
+
+def test_fields_that_differ_only_in_case(cluster, url: str) -> None:
+    send(cluster, "t", (b"1", {"a": 1, "Key": "x"}), (b"2", {"A": 2}), (b"3", {"a": 3, "A": 4}))
+    if dialect_of(url) == "postgresql":
+        assert rejected(cluster, url) == []
+        assert run(url, 'SELECT a, "A" FROM t ORDER BY key') == [(1, None), (None, 2), (3, 4)]
+    else:
+        assert rejected(cluster, url) == [b"3"]
+        assert run(url, "SELECT * FROM t ORDER BY 1") == [("1", 1, "x"), ("2", 2, None)]
+
+
+def test_column_in_another_case_is_widened(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+    send(cluster, "t", (b'{"Id":1}', {"N": 1.5, "New": 2}))
+    export(cluster, url, "t", auto_evolve=True)
+    assert run(url, "SELECT * FROM t") == [(1, 1.5, 2)]
+
+
+def test_field_that_cannot_be_a_column_rejects_only_its_record(cluster, url: str) -> None:
+    send(cluster, "t", (b"1", {"": 1}), (b"2", {"n": 2}), (b"3", {"a\0": 3}))
+    assert rejected(cluster, url) == [b"1", b"3"]
+    assert run(url, "SELECT * FROM t") == [("2", 2)]
+
+
+def test_sqlite_key_has_the_collation_of_its_index(cluster, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/a.db"
+    run(url, "CREATE TABLE t (id TEXT, untyped, PRIMARY KEY (id COLLATE NOCASE))")
+    send(cluster, "t", (b"a", {"untyped": 1}), (b"b", {"untyped": 1.5}), (b"c", {"untyped": 2**70 + 1}))
+    assert rejected(cluster, url) == [b"c"]
+    send(cluster, "t", (b"A", None))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [("b", 1.5)]

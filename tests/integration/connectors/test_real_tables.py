@@ -1,0 +1,275 @@
+"""The SQL sink with the column types, triggers and settings that only PostgreSQL or MariaDB has."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from datetime import date, datetime, timedelta
+
+import pytest
+
+from streamlog import Record, connectors
+from streamlog.errors import ConnectorError
+from tests.connectors.conftest import cluster
+from tests.connectors.databases.helpers import (
+    csv_row,
+    dead_letters,
+    export,
+    rejected,
+    run,
+    send,
+    send_records,
+)
+from tests.integration.connectors.test_sql_servers import only_mariadb, only_postgresql, postgresql, url
+
+__all__ = ["cluster", "postgresql", "url"]
+
+
+def definition(url: str) -> str:
+    """Return the table's definition, without the counter and what MySQL omits until a column is modified."""
+    return re.sub(r" AUTO_INCREMENT=\d+| CHARACTER SET utf8mb4", "", run(url, "SHOW CREATE TABLE t")[0][1])
+
+
+@contextmanager
+def global_setting(url: str, name: str, value: object) -> Iterator[None]:
+    [(previous,)] = run(url, f"SELECT @@global.{name}")
+    run(url, f"SET GLOBAL {name} = {value!r}")
+    try:
+        yield
+    finally:
+        run(url, f"SET GLOBAL {name} = {previous!r}")
+
+
+def test_created_date_column_becomes_text(cluster, url: str) -> None:
+    send_records(cluster, "t", csv_row({"due": "date"}, due="2026-03-25"), csv_row({}, due="unknown"))
+    export(cluster, url, "t", max_poll_records=1)
+    assert run(url, "SELECT due FROM t ORDER BY _offset") == [("2026-03-25",), ("unknown",)]
+
+
+def test_column_that_cannot_be_widened_rejects_one_record(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE p (id INT PRIMARY KEY)",
+        "INSERT INTO p VALUES (1)",
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT, FOREIGN KEY (a) REFERENCES p (id))",
+        "CREATE VIEW v AS SELECT a FROM t",  # the obstacle on PostgreSQL
+    )
+    send(cluster, "t", (b"1", {"a": 2**40}), (b"2", {"a": 1, "b": 2**40}))
+    assert rejected(cluster, url, auto_evolve=True) == [b"1"]
+    assert (
+        b"could not be widened"
+        in dict(dead_letters(cluster)[0].headers)["__connect.errors.exception.message"]
+    )
+    assert run(url, "SELECT * FROM t") == [(2, 1, 2**40)]
+
+
+# -- PostgreSQL ----------------------------------------------------------------------------------------------
+
+
+@only_postgresql
+@pytest.mark.parametrize(
+    ("kind", "spellings"),
+    [
+        ("UUID", ["A0EEBC999C0B4EF8BB6D6BB9BD380A11", "{a0eebc99-9c0b-4ef8-bb6d-6bb9bd380a11}"]),
+        ("INET", ["::1", "0:0::1/128"]),
+        ("INTERVAL", ["1 day", "24 hours"]),
+        ("CHAR(3)", ["a", "a "]),
+    ],
+)
+def test_spellings_of_a_key_are_one_row(cluster, url: str, kind: str, spellings: list[str], caplog) -> None:
+    run(url, f"CREATE TABLE t (id {kind} PRIMARY KEY, n INT)")
+    one, other = (spelling.encode() for spelling in spellings)
+    send(cluster, "t", (one, {"id": spellings[1], "n": 1}), (b"invalid", {}), (one, None), (other, {"n": 2}))
+    assert rejected(cluster, url) == [b"invalid"]
+    assert run(url, "SELECT n FROM t") == [(2,)]
+    assert "tombstones are rejected" not in caplog.text
+
+
+@only_postgresql
+@pytest.mark.parametrize("count", [2, 60])
+@pytest.mark.parametrize("columns", ["id INT PRIMARY KEY", "id INT"])
+def test_identity_column_is_inserted_but_never_changed(cluster, url: str, columns: str, count: int) -> None:
+    run(url, f'CREATE TABLE t ({columns}, "n) VALUES (" INT GENERATED ALWAYS AS IDENTITY)')
+    send(cluster, "t", *((None, {"id": n, "n) VALUES (": n + 100}) for n in range(count)))
+    assert rejected(cluster, url) == []
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(n, n + 100) for n in range(count)]
+    if "KEY" in columns:
+        send(cluster, "t", (b"0", {"n) VALUES (": 100}), (b"1", {"n) VALUES (": 5}))
+        assert rejected(cluster, url) == [b"1"]
+
+
+@only_postgresql
+def test_captured_change_of_an_identity_keeps_the_referencing_rows(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY)",
+        "CREATE TABLE child (up INT REFERENCES t ON DELETE CASCADE)",
+        "INSERT INTO t DEFAULT VALUES",
+        "INSERT INTO child VALUES (1)",
+    )
+    headers = (("__op", b"d"), ("__schema", b"public"), ("__debezium.newkey", b'{"id":2}'))
+    send_records(
+        cluster, "t", Record(key=b"1", headers=headers), Record(key=b"2", value=b"{}", headers=headers[:2])
+    )
+    export(cluster, url, "t")
+    assert run(url, "SELECT id, (SELECT count(*) FROM child) FROM t") == [(2, 1)]
+
+
+@only_postgresql
+def test_errors_of_one_row_are_dead_letters_and_errors_of_the_table_are_not(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT, note TEXT UNIQUE, address INET)",
+        "CREATE FUNCTION validate() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN ASSERT NEW.id <> 1; "
+        "IF NEW.id = 2 THEN RAISE 'no' USING ERRCODE = 'AB123'; END IF; "
+        "IF NEW.id = 3 THEN RAISE insufficient_privilege; END IF; "
+        "IF NEW.id = 9 THEN PERFORM FROM missing; END IF; RETURN NEW; END $$",
+        "CREATE TRIGGER validate BEFORE INSERT ON t FOR EACH ROW EXECUTE FUNCTION validate()",
+    )
+    unindexable = "".join(str(7**power) for power in range(200))
+    values = [{}, {}, {}, {}, {"note": unindexable}, {"address": 5}, {}]
+    send(cluster, "t", *((b"%d" % id, value) for id, value in enumerate(values)))
+    assert rejected(cluster, url) == [b"1", b"2", b"3", b"4", b"5"]
+    send(cluster, "t", (b"9", {}))
+    with pytest.raises(ConnectorError, match='"missing" does not exist'):
+        rejected(cluster, url)
+    assert run(url, "SELECT id FROM t ORDER BY id") == [(0,), (6,)]
+
+
+@only_postgresql
+@pytest.mark.parametrize("key", [b"3000000000", b'{"id":3000000000}'])
+def test_key_column_is_widened_for_the_record_key(cluster, url: str, key: bytes) -> None:
+    run(url, "CREATE TABLE t (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, n INT)")
+    send(cluster, "t", (key, {"n": 1}))
+    export(cluster, url, "t", auto_evolve=True)
+    assert run(url, "SELECT * FROM t") == [(3_000_000_000, 1)]
+
+
+@only_postgresql
+def test_widening_keeps_collation_default_and_domain(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE DOMAIN positive AS INT CHECK (VALUE > 0)",
+        """CREATE TABLE t (id INT PRIMARY KEY, s VARCHAR(1) COLLATE "C" NOT NULL DEFAULT 'x', n positive)""",
+    )
+    send(cluster, "t", (b"1", {"s": "long"}), (b"2", {"n": 2**40}), (b"3", {}))
+    assert rejected(cluster, url, auto_evolve=True) == [b"2"]
+    assert run(url, "SELECT s, pg_collation_for(s) FROM t ORDER BY id") == [("long", '"C"'), ("x", '"C"')]
+
+
+# -- MariaDB and MySQL ---------------------------------------------------------------------------------------
+
+
+@only_mariadb
+def test_defaults_and_now_are_in_the_time_zone_of_the_server(cluster, url: str) -> None:
+    """The server is five hours ahead of UTC, and the connection of `run` is in UTC."""
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, at TIMESTAMP NULL, c DATETIME DEFAULT CURRENT_TIMESTAMP)")
+    send(cluster, "t", (b"1", {"at": "2026-01-02T03:04:05Z"}))
+    export(cluster, url, "t")
+    [(at, hours)] = run(url, "SELECT at, ROUND(TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), c) / 60) FROM t")
+    assert (at, hours) == (datetime(2026, 1, 2, 3, 4, 5), 5)
+    with closing(connectors.query(url, "SELECT * FROM t WHERE c <= NOW()", settle_ms=0)(None)) as source:
+        [record] = next(source)[0]
+    assert json.loads(record.value)["at"] == "2026-01-02T03:04:05Z"
+
+
+@only_mariadb
+@pytest.mark.parametrize("zone", ["-03:30", "+05:00"])
+def test_position_in_utc_resumes_in_any_time_zone(url: str, zone: str) -> None:
+    values = ", ".join(f"({hour}, '2026-01-02 0{hour}:00:00')" for hour in (1, 2, 3))
+    run(url, "CREATE TABLE t (id INT, at TIMESTAMP NULL)", f"INSERT INTO t VALUES {values}")
+    query = connectors.query(url, "t", column="at", key="id", settle_ms=0)
+    with (
+        global_setting(url, "time_zone", zone),
+        closing(query({"after": "2026-01-02 02:00:00+00:00"})) as source,
+    ):
+        records, position = next(source)
+    assert ([record.key for record in records], position["after"]) == ([b"3"], "2026-01-02 03:00:00+00:00")
+
+
+@only_mariadb
+def test_modify_changes_only_the_type(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id VARCHAR(5) PRIMARY KEY, a INT CHECK (a > 0), b INT INVISIBLE, "
+        "c INT AUTO_INCREMENT UNIQUE, `d %:` INT UNSIGNED NOT NULL DEFAULT 3 COMMENT '5%, int', e DECIMAL(50, 0))",
+    )
+    before = definition(url)
+    send(cluster, "t", (b"x", {**dict.fromkeys(["a", "b", "c", "d %:"], 2**40), "e": 0.5}))
+    export(cluster, url, "t", auto_evolve=True)
+    after = definition(url).replace(" bigint", " int").replace("(65,15)", "(50,0)")
+    assert after.replace("(20)", "") == before.replace("(11)", "").replace("(10)", "")
+    assert run(url, 'SELECT a, b, c, "d %:", e FROM t') == [(*[2**40] * 4, 0.5)]
+
+
+@only_mariadb
+def test_keys_with_the_same_indexed_prefix_do_not_share_a_row(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id TEXT, a INT, PRIMARY KEY (id(5)))")
+    send(cluster, "t", (b"abcde1", {"a": 1}), (b"abcde2", {"a": 2}))
+    assert rejected(cluster, url) == [b"abcde2"]
+    assert run(url, "SELECT * FROM t") == [("abcde1", 1)]
+
+
+@only_mariadb
+def test_year_bit_set_and_time_are_unchanged_or_rejected(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, y YEAR, b BIT(8), s SET('x', 'y', 'z'), c TIME)")
+    bad = [{"y": 2024.6}, {"y": 24}, {"b": "5"}, {"b": 1.5}, {"s": 3}, {"s": "3"}, {"c": "1030"}, {"c": 1030}]
+    send(
+        cluster, "t", *((b"1", value) for value in bad), (b"2", {"y": 2024, "b": 5, "s": "x,z", "c": "10:30"})
+    )
+    assert rejected(cluster, url, auto_evolve=True) == [b"1"] * len(bad)
+    assert run(url, "SELECT * FROM t") == [(2, 2024, b"\5", "x,z", timedelta(hours=10, minutes=30))]
+
+
+@only_mariadb
+@pytest.mark.parametrize("rest", ["NOT NULL DEFAULT ''", "UNIQUE", ", b VARCHAR(5), KEY (a, b)"])
+def test_string_with_a_default_or_an_index_stays_a_varchar(cluster, url: str, rest: str) -> None:
+    run(url, f"CREATE TABLE t (id INT PRIMARY KEY, a VARCHAR(5) {rest})")
+    before = definition(url)
+    send(cluster, "t", (b"1", {"a": "123456789"}))
+    with pytest.raises(ConnectorError, match=r"ALTER TABLE t MODIFY `a` VARCHAR\(16\)"):
+        export(cluster, url, "t")
+    export(cluster, url, "t", auto_evolve=True)
+    assert definition(url).replace("(16)", "(5)") == before
+    assert run(url, "SELECT a FROM t") == [("123456789",)]
+
+
+@only_mariadb
+@pytest.mark.parametrize(("charset", "key", "value"), [("utf8mb3", "😀", {"a": 1}), ("latin1", "Ж", None)])
+def test_key_outside_the_character_set_is_rejected(cluster, url: str, charset: str, key: str, value) -> None:
+    run(url, f"CREATE TABLE t (id VARCHAR(20) PRIMARY KEY, a INT UNIQUE) CHARSET {charset}")
+    send(cluster, "t", (key.encode(), value), (b"?", {"a": 2}))
+    assert rejected(cluster, url) == [key.encode()]
+    assert run(url, "SELECT * FROM t") == [("?", 2)]
+
+
+@only_mariadb
+def test_record_with_hundreds_of_strings(cluster, url: str) -> None:
+    names = [f"field_{number}" for number in range(400)]
+    send(cluster, "t", (b"1", dict.fromkeys(names, "short")), (b"2", dict.fromkeys(names, "x" * 39)))
+    assert rejected(cluster, url) == [b"2"]  # InnoDB cannot store this row
+    assert run(url, "SELECT * FROM t") == [("1", *["short"] * 400)]
+
+
+@only_mariadb
+def test_record_beyond_max_allowed_packet_is_rejected(cluster, url: str) -> None:
+    sizes = [100_000, 300_000, 100_000, 100_000, 200_000]
+    send(cluster, "t", *((b"%d" % id, {"s": "x" * size}) for id, size in enumerate(sizes)))
+    with global_setting(url, "max_allowed_packet", 256 * 1024):
+        assert rejected(cluster, url) == [b"1"]
+    assert run(url, "SELECT count(*) FROM t") == [(4,)]
+
+
+@only_mariadb
+@pytest.mark.parametrize("signal", ["'45000'", "'45000' SET MYSQL_ERRNO = 30001"])
+def test_signal_in_a_trigger_rejects_its_row(cluster, url: str, signal: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, day DATE)",
+        f"CREATE TRIGGER validate BEFORE INSERT ON t FOR EACH ROW IF NEW.id = 1 THEN SIGNAL SQLSTATE {signal}; END IF",
+    )
+    send(cluster, "t", (b"1", {}), (b"2", {"day": "2026-01-02"}))
+    assert rejected(cluster, url) == [b"1"]
+    assert run(url, "SELECT * FROM t") == [(2, date(2026, 1, 2))]
