@@ -29,10 +29,14 @@ NARROW_ROWS: Final = 32
 
 
 def frame_results(
-    aggregate: Aggregate, values: list[SqlValue], frames: Sequence[Frame], of_nothing: SqlValue
+    aggregate: Aggregate,
+    values: list[SqlValue],
+    frames: Sequence[Frame],
+    of_nothing: SqlValue,
+    keeps_nulls: bool = False,
 ) -> list[SqlValue]:
     """Return the result of an aggregate for each frame, and `of_nothing` for those without values."""
-    if not isinstance(aggregate, accumulators.WithNulls) and has_none(values):
+    if not keeps_nulls and not isinstance(aggregate, accumulators.WithNulls) and has_none(values):
         is_present = [value is not None for value in values]
         before = [0, *accumulate(is_present)]
         values = list(compress(values, is_present))
@@ -44,7 +48,7 @@ def frame_results(
     elif (contents := _contents(aggregate, values)) is not None:
         results = contents.results(distinct)
     else:
-        results = map(aggregate.result, merged_states(aggregate, values, distinct))
+        results = map(aggregate.result, _merged_states(aggregate, values, distinct))
     by_frame = dict(zip(distinct, results, strict=True))
     return [by_frame.get(frame, of_nothing) for frame in frames]
 
@@ -57,7 +61,7 @@ def _merged(aggregate: Aggregate, state: AggregateState, later: AggregateState) 
     return later if state is None else state if later is None else aggregate.merge(state, later)
 
 
-def merged_states(
+def _merged_states(
     aggregate: Aggregate, values: list[SqlValue], frames: Sequence[Frame]
 ) -> Iterator[AggregateState]:
     """Yield the state of each frame, from one state for its values before a pivot and one for the rest."""

@@ -97,7 +97,8 @@ def _compared(
         yield Bound(left, sign, right)
     elif any(columns_in(left)) and _can_be_separated(Bound(right, sign, right), rows):
         limit = rows.compute(right, {}, 1)[0]
-        if type(limit) is timedelta or (type(limit) in (int, float, Decimal) and abs(limit) < _LIMIT_MAX):
+        is_number = type(limit) in (int, float, Decimal) and limit == limit and abs(limit) < _LIMIT_MAX
+        if is_number or type(limit) is timedelta:
             yield from _of_difference(left, sign, limit, rows)
 
 

@@ -47,7 +47,7 @@ def all_aggregates():
             yield pytest.param(AGGREGATES[name].make(col, *constants), id=f"{name}{constants}")
 
 
-@pytest.mark.parametrize("aggregate", all_aggregates())
+@pytest.mark.parametrize("aggregate", list(all_aggregates()))
 def test_result_is_that_of_the_frame_alone(aggregate, monkeypatch):
     monkeypatch.setattr(moving_frames, "NARROW_ROWS", 0)
     rng = random.Random(3)

@@ -5,17 +5,23 @@ The frames and the ranking functions are those of pull queries; see `columns.win
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import accumulate
 from math import ceil
-from typing import Any, Final
+from typing import Any
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
 from streamlog.sql.columns.window_functions import FUNCTIONS, WindowPartition, frames_of
 from streamlog.sql.formats.column_decoders import conformed
-from streamlog.sql.functions.accumulators import WithNulls
+from streamlog.sql.functions.accumulators import (
+    Correlation,
+    Deviation,
+    Distinct,
+    Percentile,
+    Variance,
+    WithNulls,
+)
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
+from streamlog.sql.functions.moving_frames import frame_results
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.typedefs import RowStruct, SqlValue
@@ -23,11 +29,6 @@ from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate
-
-WIDE_FRAME_ROWS: Final = 100
-"""From this size on, overlapping frames of a stream share their partial aggregates."""
-_CONSTANT_SIZE: Final = ("COUNT", "SUM", "AVG", "MIN", "MAX")
-"""Aggregates whose partials do not grow with the number of rows."""
 
 
 class OverFunction:
@@ -159,25 +160,30 @@ class FrameFunction(OverFunction):
     ) -> tuple[list[SqlValue], int]:
         values, frames = part.arguments[0], frames_of(self._call, part)[first:last]
         start, end = frames[-1]
+        needed = end if self._is_cumulative else start
+        if self._is_cumulative and isinstance(self._aggregate, (Distinct, Percentile)):
+            earlier = summary or []  # Their state is a list of values.
+            values, frames = earlier + values, [(0, len(earlier) + stop) for _, stop in frames]
+            return frame_results(self._aggregate, values, frames, self._of_nothing), needed
         if self._is_cumulative:
             states, covered = [], 0
             for _, stop in frames:
                 if stop > covered:
                     summary, covered = self._added(summary, values[covered:stop]), stop
                 states.append(summary)
-        elif (
-            is_stream
-            and min(end - start, len(frames)) > WIDE_FRAME_ROWS
-            and self._call.name in _CONSTANT_SIZE
-        ):
-            # Not for a table, where rounding would make a recomputed result differ from the one that was emitted.
-            states = self._sliding(values, frames)
-        else:
+        elif is_stream or not self._rounds(values):
+            return frame_results(self._aggregate, values, frames, self._of_nothing, self._keeps_nulls), needed
+        else:  # In a table, rounding must not make a recomputed result differ from the one that was emitted.
             check_cancelled()
             states = [self._added(None, values[low:high]) for low, high in frames]
         result = self._aggregate.result
         results = [self._of_nothing if state is None else result(state) for state in states]
-        return results, end if self._is_cumulative else start
+        return results, needed
+
+    def _rounds(self, values: list[SqlValue]) -> bool:
+        """Return whether a result can depend on how the values of its frame are split into partial aggregates."""
+        has_floats = self._about.takes_numbers and float in set(map(type, values))
+        return has_floats or isinstance(self._aggregate, (Correlation, Deviation, Variance))
 
     def summary(self, part: WindowPartition, count: int, summary: AggregateState) -> AggregateState:
         return self._added(summary, part.arguments[0][:count]) if self._is_cumulative else None
@@ -186,27 +192,6 @@ class FrameFunction(OverFunction):
         if not self._keeps_nulls and has_none(values):
             values = [value for value in values if value is not None]
         return self._aggregate.join(state, self._aggregate.gather(values)) if values else state
-
-    def _sliding(self, values: list[SqlValue], frames: Sequence[tuple[int, int]]) -> list[SqlValue]:
-        """Return the state of each frame, from one state for its rows before a pivot and one for the rest."""
-        singles = [self._added(None, [value]) for value in values]
-        states: list[Any] = []
-        tails: list[Any] = [None]  # `tails[n]` covers the last n rows before the pivot
-        pivot = covered = 0
-        rest = None
-        for start, end in frames:
-            if start > pivot:
-                pivot, covered, rest = end, end, None
-                earlier = reversed(singles[start:end])
-                tails = [None, *accumulate(earlier, lambda tail, single: self._merged(single, tail))]
-            for single in singles[covered:end]:
-                rest = self._merged(rest, single)
-            covered = end
-            states.append(self._merged(tails[pivot - start], rest))
-        return states
-
-    def _merged(self, state: AggregateState, later: AggregateState) -> AggregateState:
-        return later if state is None else state if later is None else self._aggregate.merge(state, later)
 
 
 def function_of(step: StepContext, shape: RowSchema, call: syntax.Over) -> OverFunction:

@@ -14,10 +14,10 @@ import pytest
 
 import streamlog
 from streamlog.errors import SqlError
+from streamlog.sql.functions import moving_frames
 from streamlog.sql.functions.types import BIGINT, DATE, DECIMAL, TIMESTAMP, UNKNOWN
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from streamlog.sql.persistent.common.flows import shape_of
-from streamlog.sql.persistent.nested import over_functions
 from streamlog.sql.persistent.nested.stored_rows import RowFormat
 from streamlog.sql.persistent.planner import Planner
 from streamlog.streams.steps import group_rows
@@ -98,7 +98,7 @@ def check(kind, query, way, reference=None, count=70):
     rows = {topic: {} for topic in "abtu"}
     with (
         mock.patch.object(group_rows, "FEW_CHANGES", 2),
-        mock.patch.object(over_functions, "WIDE_FRAME_ROWS", 2),
+        mock.patch.object(moving_frames, "NARROW_ROWS", 2),
         running(kind, query, options["partitions"], options.get("on_disk", False)) as run,
     ):
         for id in range(count):
@@ -182,6 +182,9 @@ CAUSAL = [
         "COUNT(*)",
         "MAX(s)",
         ("COUNT(v)", "RANGE 20 PRECEDING"),
+        "COUNT(DISTINCT v)",
+        "MEDIAN(v)",
+        ("COUNT(DISTINCT s)", "RANGE 40 PRECEDING"),
     ),
     calls(
         "ORDER BY ts",
