@@ -42,12 +42,14 @@ def check_options(text: str, statement: Statement, known: Declaration) -> None:
 
 def _of_names(statement: Statement, options: OptionValues, known: Declaration) -> Iterator[str]:
     given = ["value_format" if name == "format" else name for name, _ in statement.options]
+    headers = set(map(str.upper, known.headers))  # Only quoted keys and fields may differ in case alone.
     for names in (given, known.order):
         seen = set()
         for name in names:
-            if name in seen:
+            key = name.upper() if name.upper() in headers else name
+            if key in seen:
                 yield f"{name} appears twice"
-            seen.add(name)
+            seen.add(key)
     yield from filter(None, map(decimal_error, known.types.values()))
 
 
