@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from streamlog.client.rows import ResultWarning
-from streamlog.errors import AuthorizationError, IllegalStateError, NonEmptyGroupError
+from streamlog.errors import AuthorizationError, IllegalStateError, NonEmptyGroupError, StreamlogError
 from streamlog.runtime import new_lock
-from streamlog.sql.execution import warn
+from streamlog.sql.execution import collecting_warnings, warn
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.entries import TOPIC, Catalogue, CatalogueEntry
 from streamlog.sql.persistent.catalogue.status import QueryStatus, QueryStatuses
@@ -115,6 +116,13 @@ class Context:
             return current is not None and not current.is_paused
 
         self.group(entry).wait_until_stopped(unless=is_resumed)
+
+    def finish(self, entry: CatalogueEntry) -> None:
+        """Pause a query that is being replaced. If it runs, let it process the existing records first."""
+        if self.state_of(entry) == "running":
+            with suppress(StreamlogError), collecting_warnings():  # The replacement may be the remedy.
+                self.catch_up_queries([entry])
+        self.pause(entry)
 
     def end(self, entry: CatalogueEntry) -> None:
         """Stop a query in every process, and delete its state and status."""

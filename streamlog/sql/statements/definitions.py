@@ -123,7 +123,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     if before is not None:
-        context.pause(before)
+        context.finish(before)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     message = f"{'created' if before is None else 'replaced'} {made.kind.lower()} {made.name}; its query runs"

@@ -120,6 +120,10 @@ class Deployment:
             )
         if position.is_final:
             write_recorded(self._cluster, self._name, {POSITION: replace(position, is_final=False)})
+        return self.has_same_inputs()
+
+    def has_same_inputs(self) -> bool:
+        """Return whether no input has been recreated or has gained partitions since the start."""
         known = self.facts.topics
         return all(
             (topic.topic_id, len(topic)) == (known[topic.name].topic_id, len(known[topic.name].first_offsets))

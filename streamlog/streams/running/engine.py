@@ -271,6 +271,12 @@ class Engine:
 
     # -- the end of the input ------------------------------------------------------------------------------------
 
+    def check_inputs(self) -> bool:
+        """Return whether the inputs are as planned. If not, the next step plans again, without awaiting a rebalance."""
+        if self._deployment is not None and not self._deployment.has_same_inputs():
+            self._must_replan, self._is_consistent = True, False
+        return not self._must_replan
+
     def ends(self) -> dict[TopicPartition, int]:
         """Return the current end offsets of the input topics."""
         return self._reader.end_offsets(

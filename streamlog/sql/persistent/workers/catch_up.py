@@ -64,7 +64,7 @@ class _Confirmed(NamedTuple):
 
     revision: int
     group: QueryGroup
-    ends: dict[TopicPartition, int]
+    ends: list[tuple[str, dict[TopicPartition, int]]]
     chain: _Chain
     assignment: tuple[Worker, int] | None
     """The local worker that had all partitions, and the number of its rebalances."""
@@ -137,14 +137,14 @@ class CatchUp:
         known = self._confirmed.get(name)
         if known is not None and known.revision != self.catalogue.revision(name):
             known = None
-        if known and known.chain == chain and known.ends == known.group.high_watermarks(known.group.inputs):
+        if known and known.chain == chain and known.ends == known.group.input_ends():
             return True
         self._confirmed.pop(name, None)
         entry, revision = self.catalogue.versioned(name)
         if entry is None or not is_runnable(entry):
             return True
         group = self._group(entry) if known is None else known.group
-        ends = group.high_watermarks(group.inputs)
+        ends = group.input_ends()
         with ExitStack() as resources:
             wait = _Wait(self, entry, revision, group, resources)
             if not wait.until_processed():

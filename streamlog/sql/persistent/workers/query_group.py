@@ -78,6 +78,14 @@ class QueryGroup:
                 ends |= high_watermarks(self.cluster, name)
         return ends
 
+    def input_ends(self) -> list[tuple[str, dict[TopicPartition, int]]]:
+        """Return a value that changes whenever an input gets a record or is recreated."""
+        ends = []
+        for name in self.inputs:
+            with suppress(UnknownTopicOrPartitionError):
+                ends.append((self.cluster.topic(name).topic_id, high_watermarks(self.cluster, name)))
+        return ends
+
     def lag(self) -> int:
         """Return the number of offsets in the inputs, including transaction markers, that are not committed."""
         lags = self.cluster.consumer_group(self.name, self.inputs).lag()

@@ -275,6 +275,8 @@ class Worker:
         asking, requested = list(self._asking), self._requested  # first, so that `ends` covers their records
         if not asking and requested <= self._released:
             return
+        if not engine.check_inputs():  # The positions may be those of a deleted topic.
+            return
         ends = engine.ends()
         if engine.can_hold_results:
             release_results(engine)
