@@ -201,6 +201,13 @@ def test_ignored_records_of_a_stream_are_counted(cluster, kind, query, counts):
     assert (row.skipped, row.nulls) == (0, 0)
 
 
+def test_null_group_is_read_from_a_delimited_key(cluster):
+    cluster.sql("CREATE TABLE result WITH (key_format='DELIMITED') AS SELECT DISTINCT team FROM events")
+    send(cluster, "events", ("a", {"team": "ops"}), ("b", {}))
+    rows = cluster.sql("SELECT team FROM result")
+    assert set(map(tuple, rows)) == {("ops",), (None,)} and not rows.warnings
+
+
 @pytest.mark.parametrize("source", ["events", "tasks"])
 @pytest.mark.parametrize("options", ["", "WITH (key_format='JSON')", "WITH (key_in_value=true)"])
 def test_distinct_keeps_null(cluster, source, options):
@@ -264,6 +271,9 @@ def test_condition_on_the_clock_in_a_stream_warns_in_a_table_and_is_not_standard
     cluster.sql(f"CREATE STREAM s AS SELECT id {recent}; CREATE TABLE t AS SELECT COUNT(*) {recent}")
     cluster.sql("CREATE TABLE stamped AS SELECT id, NOW() AS changed FROM tasks")
     assert [len(cluster.sql(f"SELECT * FROM {name}").warnings) for name in ("s", "t", "stamped")] == [0, 1, 0]
+    cluster.sql("CREATE TABLE flagged AS SELECT id, hours < UNIX_DATE() AS is_due FROM tasks")
+    cluster.sql("CREATE TABLE due AS SELECT COUNT(*) FILTER (WHERE hours < UNIX_DATE()) FROM events")
+    assert cluster.sql("SELECT * FROM flagged").warnings and cluster.sql("SELECT * FROM due").warnings
     with pytest.raises(SqlError, match="as time passes"):
         cluster.sql(f"CREATE TABLE u {STANDARD} AS SELECT COUNT(*) {recent}")
 

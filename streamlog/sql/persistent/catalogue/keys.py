@@ -131,7 +131,10 @@ class KeyLayout(msgspec.Struct, frozen=True):
         size, rows = len(self.columns), list[Any]()
         is_exact = any(type.contains("DECIMAL") for _, type in self.columns)
         if self.format == "DELIMITED":
-            cells = [None if key is None else cells_of(line_of(key), self.delimiter) for key in keys]
+            cells = [
+                None if key in (None, NULL_KEY) else cells_of(line_of(key or b""), self.delimiter)
+                for key in keys
+            ]
             rows = [row and [cell or None for cell in row] for row in cells]
         elif size == 1:
             return [self._json_scalars(keys, is_exact)]
@@ -144,7 +147,9 @@ class KeyLayout(msgspec.Struct, frozen=True):
         failed = [index for index, row in enumerate(rows) if type(row) is not list or len(row) != size]
         for index in failed:
             rows[index] = [None] * size
-        if report is not None and (failed := [index for index in failed if keys[index] is not None]):
+        if report is not None and (
+            failed := [index for index in failed if keys[index] not in (None, NULL_KEY)]
+        ):
             hint = "; JSON objects need key_format='JSON'" if self.format == "PLAIN" else ""
             report(f"the key (expected {size} columns{hint})", failed, keys)
         return list(zip(*rows, strict=True)) if rows else [()] * size

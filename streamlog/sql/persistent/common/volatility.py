@@ -14,6 +14,7 @@ from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import parts_of
 
+COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 CLOCKS: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE")
 VOLATILE: Final = (*CLOCKS, "RANDOM", "UUID")
 """The functions whose result changes from call to call if they have no arguments."""
@@ -42,12 +43,18 @@ def check_repeatable(
 
 
 def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
-    """Return the first call that reads the clock in a WHERE, HAVING or ON clause."""
+    """Return the first call that reads the clock in a WHERE, HAVING or ON clause, or in any comparison."""
     conditions = [
         condition
         for query in parts_of(statement)
         if isinstance(query, syntax.Query)
         for condition in (query.where, query.having, *(join.on for join in query.joins))
+    ]
+    conditions += [
+        part
+        for part in parts_of(statement)
+        if isinstance(part, syntax.Between)
+        or (isinstance(part, syntax.Binary) and part.operator in COMPARISONS)
     ]
     return volatile_call(*filter(None, conditions), among=CLOCKS)
 
@@ -55,6 +62,6 @@ def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
 def never_expires(call: syntax.Call) -> str:
     """Describe the effect of a condition on the clock."""
     return (
-        f"a condition on {call.name}() is evaluated when a row arrives, so rows do not enter or leave the result "
+        f"a condition on {call.name}() is evaluated when a row arrives, so the result does not change "
         "as time passes; apply it in the SELECT that reads the result"
     )

@@ -27,6 +27,7 @@ from streamlog.sql.parsing.tree_transforms import changed, conditions_of, conjun
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
+from streamlog.sql.persistent.common.volatility import COMPARISONS
 from streamlog.sql.persistent.nested.relations import (
     RANKS,
     WINDOW,
@@ -48,7 +49,6 @@ from streamlog.sql.typedefs import Block, Parameters
 
 RESULT: Final = "query."
 """The prefix of the result columns of a query."""
-_COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 
 
 class NamedRelation(NamedTuple):
@@ -364,7 +364,7 @@ class QueryTranslator:
                 conditions[number] = syntax.Binary(
                     "=", condition.operand, right, at=condition.at, width=condition.width
                 )
-            elif isinstance(condition, syntax.Binary) and condition.operator in _COMPARISONS:
+            elif isinstance(condition, syntax.Binary) and condition.operator in COMPARISONS:
                 conditions[number] = operand(condition)
         query = replace(query, where=conjunction(conditions)) if found else query
         for part in own_parts_of(query):

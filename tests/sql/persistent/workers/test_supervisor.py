@@ -240,6 +240,9 @@ def test_caller_that_arrives_after_the_end_offsets_were_read_is_not_released(clu
     class Engine:
         can_hold_results, owns_all_partitions, assignment = False, True, ()
 
+        def check_inputs(self):
+            return True
+
         def ends(self):
             worker._asking[late] = None
             return {}
