@@ -14,7 +14,8 @@ from __future__ import annotations
 import re
 from base64 import b64decode
 from collections.abc import Callable
-from datetime import date, datetime, time, timezone
+from contextlib import suppress
+from datetime import date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal, InvalidOperation
 from functools import partial
 from math import isfinite
@@ -330,6 +331,15 @@ def _timestamp(value: Any) -> datetime:
     except OverflowError:
         raise ValueError from None
     return utc
+
+
+def with_precision(digits: int, is_rounded: bool, convert: Converter, value: Any) -> Any:
+    """Round or truncate a timestamp to a number of fractional digits, and then convert it."""
+    with suppress(ValueError, OverflowError):  # `convert` decides about any other value
+        timestamp, unit = _timestamp(value), timedelta(microseconds=10 ** (6 - digits))
+        excess = (timestamp - datetime.min) % unit
+        value = timestamp - excess + (is_rounded and 2 * excess >= unit) * unit
+    return convert(value)
 
 
 def _timestamptz(value: Any) -> date | str:

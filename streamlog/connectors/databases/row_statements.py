@@ -178,7 +178,7 @@ class RowWriter:
             if signature not in self._upserts:
                 self._upserts[signature] = upsert_statement(self._database, target, names)
             upsert = self._upserts[signature]
-        if names and copies(self._database, len(rows)):
+        if names and (is_upsert or target.allows_copy) and copies(self._database, len(rows)):
             values = (tuple(map(row.get, names)) for row in rows)
             copy_rows(self._database, self._connection, target.table, names, values, upsert)
             return

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from streamlog.connectors.databases import mysql
@@ -13,6 +14,7 @@ from streamlog.connectors.databases.column_values import (
     is_number_type,
     is_parsed_type,
     json_text,
+    with_precision,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
@@ -107,6 +109,9 @@ class Target:
                 f"table {table.fullname!r} uses {engine}, which has no transactions. "
                 f"Convert it: ALTER TABLE {database.qualified(table)} ENGINE = InnoDB"
             )
+        self.allows_copy = database.dialect == "postgresql" and not connection.scalar(
+            sa.text("SELECT row_security_active(CAST(:qualified AS regclass))"), names
+        )
         self._prepare_columns(database, widened or {})
         self.has_quoted_keys = False
         kind = self.types[self.keys[0]] if len(self.keys) == 1 else None
@@ -162,6 +167,12 @@ class Target:
             str(column.name): converter_for(sa, self.types[column.name], database.dialect)
             for column in writable
         }
+        for name in self.converters.keys() & self.keys:  # a tombstone must match the value that was stored
+            kind = self.types[name]
+            digits = (kind.fsp or 0) if hasattr(kind, "fsp") else getattr(kind, "precision", None)
+            if isinstance(kind, sa.DateTime) and digits is not None:
+                is_rounded = not getattr(database.engine.dialect, "is_mariadb", False)
+                self.converters[name] = partial(with_precision, digits, is_rounded, self.converters[name])
         self.defaulted = [
             str(column.name)
             for column in writable
@@ -175,9 +186,7 @@ class Target:
             str(column.name) for column in writable if not column.nullable and column.server_default is None
         }
         """The columns without which a row cannot be inserted."""
-        self.shape = (
-            shape_of(sa, table, self.keys, self.converters) if database.dialect == "postgresql" else None
-        )
+        self.shape = shape_of(sa, table, self.keys, self.converters) if self.allows_copy else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
 

@@ -65,6 +65,14 @@ def test_column_that_cannot_be_widened_rejects_one_record(cluster, url: str) -> 
     assert run(url, "SELECT * FROM t") == [(2, 1, 2**40)]
 
 
+def test_key_is_rounded_for_tombstones_as_it_is_for_inserts(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id TIMESTAMP(0) PRIMARY KEY, n INT)")
+    keys = [b"2026-01-01T00:00:01.7", b"2026-01-01T00:00:05.2", b"2026-01-01T00:00:09.7"]
+    send(cluster, "t", *((key, {"n": n}) for n, key in enumerate(keys)), (keys[0], None), (keys[1], None))
+    export(cluster, url, "t", max_poll_records=3)
+    assert run(url, "SELECT n FROM t") == [(2,)]
+
+
 # -- PostgreSQL ----------------------------------------------------------------------------------------------
 
 
@@ -145,6 +153,23 @@ def test_key_column_is_widened_for_the_record_key(cluster, url: str, key: bytes)
     send(cluster, "t", (key, {"n": 1}))
     export(cluster, url, "t", auto_evolve=True)
     assert run(url, "SELECT * FROM t") == [(3_000_000_000, 1)]
+
+
+@only_postgresql
+def test_row_level_security_rejects_single_rows(cluster, url: str) -> None:
+    run(
+        url,
+        *(
+            "DROP ROLE IF EXISTS limited",
+            "CREATE ROLE limited LOGIN PASSWORD 'geheim'",
+            "CREATE TABLE t (n INT)",
+        ),
+        *("GRANT ALL ON SCHEMA public TO limited", "GRANT ALL ON t TO limited"),
+        *("ALTER TABLE t ENABLE ROW LEVEL SECURITY", "CREATE POLICY positive ON t USING (n > 0)"),
+    )
+    send(cluster, "t", *((None, {"n": n}) for n in range(60)))  # enough for COPY, which the table forbids
+    assert rejected(cluster, url.replace("tester", "limited")) == [None]
+    assert run(url, "SELECT count(*) FROM t") == [(59,)]
 
 
 @only_postgresql
