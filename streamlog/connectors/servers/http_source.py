@@ -122,6 +122,7 @@ class HttpSource:
         self._cursor = cursor
         self._clock = SystemClock()
         self._warnings: set[str] = set()
+        self._checked_paths: set[str] = set()
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
@@ -145,6 +146,13 @@ class HttpSource:
         if message not in self._warnings:
             self._warnings.add(message)
             Logger("streamlog.connectors").log(WARNING, "%s: %s", self._client.origin, message)
+
+    def _check_path(self, path: str, contents: list[msgspec.Raw], consequence: str) -> None:
+        """Warn if an optional field is missing the first time that it is needed, as it may be misspelled."""
+        if contents and path not in self._checked_paths:
+            self._checked_paths.add(path)
+            if all(json_at(content, path) is None for content in contents):
+                self._warn(f"there is no {path!r} in {summary(contents[0])}, so {consequence}")
 
     # -- pages that link to the next -------------------------------------------------------------------------
 
@@ -190,6 +198,7 @@ class HttpSource:
         if self._next_page is None:
             link = next_link(response.headers)
         elif content is not None:
+            self._check_path(self._next_page, [content], "next_page finds no page after the first")
             link = scalar(json_at(content, self._next_page))
         return None if link in (None, "", "false") else self._client.resolve(str(link), response.target)
 
@@ -257,6 +266,8 @@ class HttpSource:
         """Return records for the items. With `id`, skip those in `seen` and add the others to it."""
         if not self._ids:
             return [Record(value=bytes(item)) for item in items]
+        for path in self._ids[1:]:
+            self._check_path(path, items, "changes of that part of the ID are not noticed")
         records = []
         for item in items:
             values = [json_at(item, path) for path in self._ids]

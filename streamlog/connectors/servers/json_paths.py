@@ -2,23 +2,40 @@
 
 from __future__ import annotations
 
-from typing import Any
+import re
+from typing import Any, Final
 
 import msgspec
+
+_SEPARATOR: Final = re.compile(r"(?<!\\)\.")
 
 fields_of = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 elements_of = msgspec.json.Decoder(list[msgspec.Raw]).decode
 
 
 def json_at(content: msgspec.Raw, path: str) -> msgspec.Raw | None:
-    """Return the JSON at a path, or `None` if it does not exist."""
-    for step in path.split("."):
-        try:
-            is_array = bytes(content)[:1] == b"["
-            content = elements_of(content)[int(step)] if is_array else fields_of(content)[step]
-        except (msgspec.DecodeError, LookupError, ValueError):
-            return None
-    return content
+    """Return the JSON at a path, or `None` if it does not exist.
+
+    A dot may also be part of a field's name, as in `@odata.nextLink`. If both readings exist, the nested
+    field takes precedence, unless the dot is escaped with a backslash.
+    """
+    return _at(content, [step.replace("\\.", ".") for step in _SEPARATOR.split(path)])
+
+
+def _at(content: msgspec.Raw, steps: list[str]) -> msgspec.Raw | None:
+    if not steps:
+        return content
+    try:
+        if bytes(content)[:1] == b"[":
+            return _at(elements_of(content)[int(steps[0])], steps[1:])
+        fields = fields_of(content)
+    except (msgspec.DecodeError, LookupError, ValueError):
+        return None
+    for count in range(1, len(steps) + 1):
+        name = ".".join(steps[:count])
+        if name in fields and (found := _at(fields[name], steps[count:])) is not None:
+            return found
+    return None
 
 
 def scalar(content: msgspec.Raw | None) -> Any:

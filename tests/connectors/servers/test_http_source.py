@@ -62,6 +62,29 @@ def test_id_deduplicates_items(cluster) -> None:
             rounds(cluster, server.url, id="id")
 
 
+def test_paths_name_fields_with_dots(cluster, caplog) -> None:
+    pages = {
+        "/": {"d": {"all.rows": [{"row.id": 1}]}, "@odata": {}, "@odata.nextLink": "/2"},
+        "/2": {"d": {"all.rows": [{"row.id": 1}, {"row.id": 2}]}},
+    }
+    with serving(lambda request: answering(pages[request.target])(request)) as server:
+        found = rounds(cluster, server.url, items="d.all.rows", id="row.id", next_page="@odata.nextLink")
+        assert found == [b'{"row.id": 1}', b'{"row.id": 2}'] and not caplog.messages
+        server.answer = answering({"a.b": [3], "a": {"b": [4]}})
+        assert rounds(cluster, server.url, items="a.b")[2:] == [b"4"]
+        assert rounds(cluster, server.url, items=r"a\.b")[3:] == [b"3"]
+
+
+@pytest.mark.parametrize("options", [{"next_page": "nxt"}, {"id": ["id", "nxt"]}])
+def test_path_that_never_matches_is_reported(cluster, caplog, options: dict[str, Any]) -> None:
+    with serving(answering({"rows": [{"id": 1}], "next": None})) as server:
+        rounds(cluster, server.url, items="rows", next_page="next")
+        assert not caplog.messages
+        rounds(cluster, server.url, items="rows", **options)
+    [message] = caplog.messages
+    assert "there is no 'nxt' in an object with" in message
+
+
 def test_follows_next_links(cluster) -> None:
     def answer(request: Request) -> Answer:
         page = int(request.target.partition("page=")[2] or 1)
