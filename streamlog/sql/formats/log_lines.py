@@ -30,6 +30,9 @@ _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|F
 _TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
 _MESSAGE: Final = r"(?P<message>(?s:.*))"
 _QUOTED: Final = r'[^"\\]*(?:\\.[^"\\]*)*'
+_THREAD: Final = r"[^\[\]]*(?:\[[^\]]*\][^\[\]]*)?"
+_LATE_THREAD: Final = rf"\w+ +\[{_THREAD}\] +(?(1)\w+\.)[\w.$]+(?: - |: )"
+"""A level, a thread and a component. Kafka has other text in brackets there, after a time in brackets (group 1)."""
 _NO_LEVEL: Final = rf"(?!(?:{LEVEL_WORDS}|LOG)[ :\[])"
 
 FORMATS: Final[dict[str, re.Pattern[str]]] = {
@@ -46,7 +49,10 @@ FORMATS: Final[dict[str, re.Pattern[str]]] = {
         "loguru": rf"(?P<time>{_TIME}) +\| +{_LEVEL} +\| +(?P<component>\S+) - {_MESSAGE}",
         "spring": rf"(?P<time>{_TIME}) +{_LEVEL} +(?P<pid>\d+) --- (?:\[[^\]]*\] )*"
         rf"\[ *(?P<thread>[^\]]*)\] +(?P<component>\S+) +: {_MESSAGE}",
-        "log4j": rf"\[?(?P<time>{_TIME})\]?(?: -)? +(?:\[(?P<thread>[^\]]*)\] +)?{_LEVEL} +(?:- +)?"
+        # The thread precedes the level, or follows it (group 3). A lookahead captures it in both cases.
+        "log4j": rf"(\[)?(?P<time>{_TIME})\]?(?: -)? +(?:(?={_LATE_THREAD})())?"
+        rf"(?=(?:(?(3)\w+ +)\[(?P<thread>(?(3){_THREAD}|[^\]]*))\] )?)"
+        rf"(?:\[[^\]]*\] +)?{_LEVEL} +(?(3)\[{_THREAD}\] +)(?:- +)?"
         rf"(?:(?:\[.*?:(?=[\w.$]+@\d+\]))?(?P<component>[\w.$]+)(?:@\d+\])?(?: - |: ))?{_MESSAGE}",
         # The lookaheads reject a level, or the start of a sentence, in place of the host and program.
         "syslog": rf"(?P<time>\w{{3}} [ \d]\d \d{{2}}:\d{{2}}:\d{{2}}|{_TIME}(?! [A-Z][a-z]+ [a-z]+: )) "

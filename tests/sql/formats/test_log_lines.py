@@ -47,6 +47,22 @@ LINES = {
         "2026-01-05T10:00:01.747Z  INFO 31 --- [shop] [           main] com.shop.App         : Started App in 2 s",
         {"level": "INFO", "pid": 31, "thread": "main", "component": "com.shop.App", "message": "Started App in 2 s"},
     ),
+    "logback": (
+        "2026-01-05 10:00:01,747 [main] WARN  com.shop.App - [cart] late: 2 s",
+        {"thread": "main", "level": "WARN", "component": "com.shop.App", "message": "[cart] late: 2 s"},
+    ),
+    "hadoop": (
+        "2026-01-05 10:00:01,747 WARN  [Thread[IPC 1,5,main]] org.shop.Runner: late: 2 s",
+        {"thread": "Thread[IPC 1,5,main]", "level": "WARN", "component": "org.shop.Runner", "message": "late: 2 s"},
+    ),
+    "level before thread": (
+        "[2026-01-05 10:00:01,747] WARN [main] shop.Runner - late",
+        {"thread": "main", "level": "WARN", "component": "shop.Runner", "message": "late"},
+    ),
+    "kafka with a colon": (
+        "[2026-01-05 10:00:01,747] INFO [Broker id=1] Stopped: 2 (kafka.server.KafkaServer)",
+        {"thread": None, "component": None, "message": "[Broker id=1] Stopped: 2 (kafka.server.KafkaServer)"},
+    ),
     "kafka": (
         "[2026-01-05 10:00:01,747] WARN [Broker id=1] Leader is slow (kafka.server.KafkaServer)",
         {"level": "WARN", "message": "[Broker id=1] Leader is slow (kafka.server.KafkaServer)"},
