@@ -1,4 +1,4 @@
-"""Recognize files that are not text, so that their bytes do not become CSV rows or JSON documents."""
+"""Recognize files that are not text, so that their bytes do not become lines, CSV rows or JSON documents."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from typing import Final
 
 from streamlog.errors import UnsupportedOperationError
 
+NUL_WARNING: Final = "has NUL bytes in its first line; it may be binary, or UTF-16 without a byte order mark"
 _SIGNATURES: Final = {
     b"PK\x03\x04": "a workbook or ZIP archive; save each sheet as CSV, or extract the archive",
     b"\xd0\xcf\x11\xe0": "a workbook or another Microsoft Office file; save each sheet as CSV",
@@ -20,6 +21,7 @@ _SIGNATURES: Final = {
     b"\x89PNG": "an image",
     b"\xff\xd8\xff": "an image",
 }
+_TAR: Final = re.compile(rb"[^\n]{257}ustar(?:\x0000|  \0)")
 _SAMPLE_BYTES: Final = 4096
 _CONTROL: Final = re.compile(rb"[\x02-\x08\x0e-\x19]")
 _CONTROL_SHARE_MAX: Final = 0.03
@@ -36,6 +38,8 @@ def reject_known_formats(head: bytes) -> None:
     for signature, description in _SIGNATURES.items():
         if head.startswith(signature):
             raise UnsupportedOperationError(f"is not text but {description}")
+    if _TAR.match(head):
+        raise UnsupportedOperationError("is not text but a tar archive; extract it")
 
 
 def reject_other_than_csv(head: bytes, delimiter: str | None) -> None:

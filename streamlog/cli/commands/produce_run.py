@@ -22,9 +22,10 @@ from streamlog.cli.records.record_maker import RecordMaker
 from streamlog.cli.terminal import Terminal, duration, size, when
 from streamlog.client.cluster.topic import Topic
 from streamlog.client.producing.outgoing import headers_bytes
-from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError
+from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.files import line_ending_warning
+from streamlog.files.binary_files import NUL_WARNING, reject_known_formats
 from streamlog.files.documents import Documents, Entries
 from streamlog.files.json_records import BadLine
 from streamlog.record import Record
@@ -140,7 +141,7 @@ class Production:
             for lines, is_unterminated in split_lines(chunks, self._interrupts, fits):
                 entries = Entries(range(number, number + len(lines)), lines, is_unterminated)
                 if number == 1:
-                    self._report_line_endings(source, lines[0], is_unterminated)
+                    self._check_first_line(source, lines[0], is_unterminated)
                 number += len(lines)
                 self.bytes += sum(map(len, lines)) + len(lines) - is_unterminated
                 yield (
@@ -230,11 +231,17 @@ class Production:
 
     # -- reporting -------------------------------------------------------------------------------------------
 
-    def _report_line_endings(self, source: LineSource, line: bytes, is_only: bool) -> None:
-        """Warn about line endings that will remain in the records or are not treated as line breaks."""
+    def _check_first_line(self, source: LineSource, line: bytes, is_only: bool) -> None:
+        """Reject a file that is not text. Warn about NUL bytes and line endings that remain in the records."""
         if self._arguments.raw or self._arguments.key_file:
             return
-        message = line_ending_warning(line, is_only)
+        try:
+            reject_known_formats(line)
+        except UnsupportedOperationError as error:
+            raise CommandError(
+                f"{source.title} {error}. Use --whole-file or --raw to store its bytes"
+            ) from error
+        message = NUL_WARNING if b"\0" in line else line_ending_warning(line, is_only)
         if message is not None and (is_only or not self._maker.is_json):
             self._terminal.note(f"streamlog: {source.title} {message}")
 

@@ -1,134 +1,203 @@
-"""Recognize log files across rotation, truncation and compression.
+"""Recognize logs across rotation, truncation and compression.
 
     logs/app.log  --rename--> app.log.1 --gzip--> app.log.2.gz     the same log: resume at its position
                   --copy----> app.log.1, then truncated            the copy is the old log; the file is new
 
-A log is identified by its inode as long as the 256 bytes before its position are unchanged. If they differ,
-the file was truncated or the inode was reused, and the file is read from the start as a new log.
+A log is the content that was read from a file. A file continues the longest log that it begins with, unless
+another file still holds that log. A file that only repeats the beginning of a log is a copy and is not read.
+Any other file is a new log. Names count only where content proves too little; see `Logs._may_continue`.
 
-A file with an unknown inode continues a known log if it contains the same bytes at a recorded position and
-its name could result from rotation. That name is either longer than the old one or identical to it (a file
-replaced by a longer version of itself). Each log keeps several marks, pairs of a position and a digest,
-because a copy may be shorter than the data read before the truncation.
+Each numbered field of the source's position is a log. Earlier releases stored only the first four entries.
 
-    position: {"7": {"path": "logs/app.log", "inode": 1234, "marks": [[bytes, digest], ...],
-                     "head": [bytes, checksum]}, ...}
-
-`head` describes the first bytes of the log. It only serves as an index, so that a new file is not compared
-with every known log. Positions from earlier releases lack it until their file has been seen again.
-
-Sources: logrotate(8) for file names and rotation methods.
+    path, inode    its file; the inode is 0 once that file has other content
+    marks          the first and the latest positions, each with a digest of the bytes before it
+    head           the size and checksum of its first bytes
+    line_sums      a short checksum of each line in the head
+    name, since    the path that it had before rotation, and when the source began to read that path
+    written        the file's modification times when it was first seen and last read
+    copy           set if its file is a copy, which is never read
+    copied         the modification time of the latest copy that rotation made
+    superseded     when a later log began with all of its content, which is then only a common header
+    finished       the modification time and size at which its rotated file was read to the end, and when
+    gone           set once the search for its file has ended
 """
 
 from __future__ import annotations
 
 import os
-import re
-from collections.abc import Iterable, Mapping
-from hashlib import blake2b
-from typing import Any, BinaryIO, Final, NamedTuple
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Final
 from zlib import crc32
 
-from streamlog.connectors.files.file_listing import INODES
+from streamlog.connectors.files.file_content import (
+    HEAD_BYTES,
+    MARK_BYTES,
+    Mark,
+    digest,
+    digests_at,
+    end_of,
+    head_of,
+    is_prefix,
+)
+from streamlog.connectors.files.file_listing import ListedFile
+from streamlog.connectors.files.file_names import (
+    COMPRESSED,
+    has_rotation_suffix,
+    is_named_after,
+    names_before_rotation,
+    shape_of,
+    stem_of,
+    stems_in,
+)
+from streamlog.connectors.files.file_reports import Reports
 from streamlog.connectors.running.positions import TrackedPosition
-from streamlog.files import Report, open_binary
+from streamlog.errors import StreamlogError
 
-MARK_BYTES: Final = 256
 MARKS_MAX: Final = 4
-HEAD_BYTES: Final = 1024
 HEAD_STEP: Final = 16
 """The length of a head is rounded down to a multiple of this, to limit the number of lengths to try."""
-CHUNK_BYTES: Final = 1 << 20
+HEAD_LINES: Final = 32
+SIGNATURE_BYTES: Final = 10
+"""A compressed file cannot be recognized until this much of it has been written."""
 GONE_MAX: Final = 100
 """The number of logs to remember after their files disappear, since a compressed copy may appear later."""
-_NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4})|\d+")
-_BOUNDARY: Final = re.compile(r"[\W_]")
+ORIGINALS_MAX: Final = 8
+"""The number of files from one series of names that a possible copy is compared with, the newest first."""
+TRUNCATION_NS: Final = 60 * 10**9
+"""The longest time that copytruncate is assumed to take between the copy and the truncation."""
 
 Log = dict[str, Any]
-_Head = tuple[int, ...]
 
 
-class Copy(NamedTuple):
-    """The result of `Logs.identify` for a file that only repeats the beginning of another file."""
+def last_mark(log: Log) -> Mark:
+    """Return the mark up to which a log has been read."""
+    return Mark(*log["marks"][-1])
 
-    original: str
+
+def holds(file: ListedFile, log: Log) -> bool:
+    """Return whether a file contains the bytes that were last read from a log."""
+    position, expected = last_mark(log)
+    return not position or digests_at(file, [position]).get(position) == expected
+
+
+def is_rotated(log: Log) -> bool:
+    """Return whether a log has left the path at which it was written."""
+    return bool(log["path"] != log["name"] or has_rotation_suffix(log["path"]))
 
 
 class Logs:
     """The logs of one source, by number.
 
     Attributes:
-        position: The source's position. Its numbered fields are the logs.
-        live: The path of each inode in the latest scan.
-        releases: The number of times that a log has lost its file. A `Copy` may then continue that log.
+        position: The source's position.
+        by_number: The logs.
     """
 
-    def __init__(self, position: Mapping[str, Any]) -> None:
+    def __init__(self, position: Mapping[str, Any], reports: Reports) -> None:
         self.position = TrackedPosition(position)
-        self.live: dict[int, str] = {}
-        self.releases = 0
-        self._logs: dict[str, Log] = {number: log for number, log in position.items() if number.isdecimal()}
-        self._last_number = max(map(int, self._logs), default=0)
-        self._by_inode = {log["inode"]: number for number, log in self._logs.items() if log["inode"]}
-        self._by_path: dict[str, set[str]] = {}
-        self._by_root: dict[str, dict[_Head, dict[str, set[str]]]] = {}
-        """The logs by the root of their name, their head and the shape of their name."""
-        self._head_sizes: set[int] = set()
-        for number in self._logs:
-            self._index(number)
+        self.by_number: dict[str, Log] = {
+            number: position[number] for number in sorted(filter(str.isdecimal, position), key=int)
+        }
+        self._reports = reports
+        self._last_number = max(map(int, self.by_number), default=0)
+        self._by_inode = {log["inode"]: number for number, log in self.by_number.items() if log["inode"]}
+        self._files: dict[int, ListedFile] = {}
+        """The files of the current scan, by inode."""
+        self._origins: Mapping[str, tuple[str, int]] = {}
+        self._verified: set[ListedFile] = set()
+        self._homeless: set[str] = set()
+        """The logs that no file of the current scan holds."""
+        self._by_head: dict[int, dict[int, set[str]]] = {}
+        """The homeless logs, by the size and checksum of their head."""
+        self._by_name: dict[tuple[str, str], set[str]] = {}
+        """The homeless logs, by the directory and stem of their last path."""
+        self._by_stem: dict[tuple[str | None, str], dict[str, deque[ListedFile]]] = {}
+        """The newest files by directory (None for all), stem and shape. It is filled on first use."""
+        self._rotated: dict[str, set[str]] = {}
+        """The logs that have left their path, by that path."""
+        latest = {log["path"]: log for log in self.by_number.values()}
+        for number, log in self.by_number.items():
+            if "name" not in log:  # an earlier release has stored it
+                self.update(number, name=log["path"], gone=latest[log["path"]] is not log or None)
 
     def __getitem__(self, number: str) -> Log:
-        return self._logs[number]
+        return self.by_number[number]
 
-    def set_live(self, live: dict[int, str]) -> None:
-        """Record which files exist."""
-        self.releases += bool(self.live.keys() - live.keys())
-        self.live = live
+    def of_file(self, file: ListedFile) -> str | None:
+        """Return the number of the log that was last seen in a file's inode."""
+        return self._by_inode.get(file.inode)
 
-    def identify(self, path: str, inode: int) -> str | Copy:
-        """Return the number of the log that a file continues, or that of a new log."""
-        with open_listed(path, inode) as file:
-            head = file.read(HEAD_BYTES)
-        number = self._by_inode.get(inode)
-        if number is not None and not _holds(path, inode, self[number]):
-            self._release(number)
-            found = self._predecessor(path, inode, head, excluded=number)
-        else:
-            found = number or self._predecessor(path, inode, head, excluded=None)
-        if isinstance(found, Copy):
-            return found
-        if found is None:
-            self._last_number += 1
-            found = str(self._last_number)
-            self._logs[found] = self.position[found] = {"path": path, "inode": inode, "marks": [[0, ""]]}
-            self._index(found)
-        log = self[found]
-        if log["inode"] != inode:
-            self._release(found)
-        self._by_inode[inode] = found
-        self._update(found, path=path, inode=inode)
-        if "head" not in log:
-            self.set_head(found, head[: min((size for size, _ in log["marks"] if size), default=0)])
-        return found
+    def is_copy(self, file: ListedFile) -> bool:
+        """Return whether a file is a copy whose content has all been read from the original."""
+        number = self.of_file(file)
+        return number is not None and "copy" in self[number]
 
-    def has_replaced_another(self, number: str) -> bool:
-        """Return whether a log has the path of an earlier one that was overwritten rather than renamed."""
-        others = (self[other] for other in self._by_path[self[number]["path"]] if other != number)
-        return any(log["marks"][-1][0] and log["inode"] not in self.live for log in others)
+    def update(self, number: str, **entries: Any) -> None:
+        """Set entries of a log. None removes an entry."""
+        log = self[number]
+        for name, value in entries.items():
+            if value is None:
+                log.pop(name, None)
+            else:
+                log[name] = value
+        self.position.changed.add(number)
 
-    def set_head(self, number: str, content: bytes) -> None:
-        """Index a log by its first bytes, all of which must have been consumed."""
-        size = min(len(content), HEAD_BYTES)
-        size -= size % HEAD_STEP if size > HEAD_STEP else 0
-        if size:
-            self._update(number, head=[size, crc32(content[:size])])
-
-    def advance(self, number: str, position: int, before: bytes) -> None:
-        """Move a log's position. `before` holds the `MARK_BYTES` that precede it."""
+    def advance(self, number: str, position: int, before: bytes, head: bytes, modified_ns: int) -> None:
+        """Move a log's position. `before` holds the bytes that precede it, and `head` the log's first bytes."""
         log = self[number]
         marks = log["marks"]
-        log["marks"] = [*marks[:1], *marks[1:][2 - MARKS_MAX :], [position, _digest(before)]]
-        self.position.changed.add(number)
+        self.update(
+            number,
+            marks=[*marks[:1], *marks[1:][2 - MARKS_MAX :], [position, digest(before)]],
+            written=[log["written"][0], modified_ns],
+            superseded=None,
+            **_describe_head(head),
+        )
+
+    # -- scans -----------------------------------------------------------------------------------------------
+
+    def begin_scan(self) -> None:
+        """Discard what is known about the files of the previous scan."""
+        self._files, self._by_head, self._by_stem, self._verified = {}, {}, {}, set()
+        self._homeless, self._by_name = set(self.by_number), {}
+
+    def add_files(self, files: Iterable[ListedFile], unchanged: Mapping[str, ListedFile]) -> None:
+        """Add files to the scan, and check that those that have changed still hold their logs."""
+        for file in files:
+            self._files[file.inode] = file
+            number = self.of_file(file)
+            if number is None:
+                continue
+            self._homeless.discard(number)
+            try:
+                if unchanged.get(file.path) != file:
+                    self._verify(file)
+            except (OSError, StreamlogError):  # this is reported when the file is read
+                if file.path != self[number]["path"]:  # the inode may have been reused
+                    self._homeless.add(number)
+
+    def end_scan(self, origins: Mapping[str, tuple[str, int]]) -> None:
+        """Prepare for `identify`. `origins` has the `name` and `since` entries for new logs, by path."""
+        self._origins = origins
+        for number in self._homeless:
+            self._index(number)
+        self._rotated = {}
+        for number, log in self.by_number.items():
+            if log["path"] != log["name"]:
+                self._rotated.setdefault(log["name"], set()).add(number)
+
+    def missing(self) -> set[str]:
+        """Return the logs that have lost their file, and whose search has not ended."""
+        return {number for number in self._homeless if "gone" not in self[number]}
+
+    def give_up(self, number: str) -> bool:
+        """End the search for a log's file. Return whether that file may have had unread lines."""
+        log = self[number]
+        self.update(number, gone=True)
+        was_copied = "copied" in log and log["written"][1] - log["copied"] < TRUNCATION_NS
+        return not (is_rotated(log) or was_copied or "copy" in log)
 
     def evict(self, unreadable: tuple[str, ...]) -> None:
         """Evict the oldest logs whose files were deleted.
@@ -136,165 +205,276 @@ class Logs:
         Nothing is evicted while all files are missing, because their disk may only be unmounted. Nor are
         logs below the `unreadable` paths.
         """
-        if self.live:
-            gone = [
-                number
-                for number, log in self._logs.items()
-                if log["inode"] not in self.live and not log["path"].startswith(unreadable)
-            ]
-            for number in gone[:-GONE_MAX]:
-                self._unindex(number)
-                self._by_inode.pop(self._logs.pop(number)["inode"], None)
+        if self._files:
+            gone = [number for number in self._homeless if not self[number]["path"].startswith(unreadable)]
+            for number in sorted(gone, key=int)[:-GONE_MAX]:
+                self._by_inode.pop(self.by_number.pop(number)["inode"], None)
+                self._homeless.remove(number)
                 del self.position[number]
                 self.position.changed.add(number)
 
-    def _predecessor(self, path: str, inode: int, head: bytes, excluded: str | None) -> str | Copy | None:
-        """Return the log that a file with an unknown inode continues, if there is one."""
-        numbers = sorted(self._candidates(path, head) - {excluded}, key=int)
-        if not numbers:
-            return None
-        digests = _digests(path, inode, [size for number in numbers for size, _ in self[number]["marks"]])
-        for number in sorted(numbers, key=lambda number: -int(self[number]["marks"][-1][0])):
+    def _verify(self, file: ListedFile) -> bool:
+        """Detach a file from its log if it has other content now. Return False in that case."""
+        number = self.of_file(file)
+        if number is not None:
             log = self[number]
-            if not _continues(log, path, digests):
-                continue
-            original = self.live.get(log["inode"])
-            if original is None or not _holds(original, log["inode"], log):
-                return number
-            if _may_be_copy(log["path"], path) and _is_prefix(path, inode, original, log["inode"]):
-                return Copy(original)
-        return None
+            is_reused = file.path.endswith(COMPRESSED) and not log["path"].endswith(COMPRESSED)
+            if is_reused or not holds(file, log):
+                self._detach(number)
+                return False
+        self._verified.add(file)
+        return True
 
-    def _candidates(self, path: str, head: bytes) -> set[str]:
-        """Return the logs that had this path, or that begin with `head` and could have been rotated to it.
-
-        Names that differ only in their numbers, such as job.9.log and job.10.log, are different logs.
-        """
-        found = set(self._by_path.get(path, ()))
-        start = len(path) - len(os.path.basename(path))
-        roots = [self._by_root.get(path[: end.start()]) for end in _BOUNDARY.finditer(path, start)]
-        if not any(roots):
-            return found
-        heads = [(), *((size, crc32(head[:size])) for size in self._head_sizes if size <= len(head))]
-        shape = _shape(path)
-        for by_head in filter(None, roots):
-            for candidate in heads:
-                for other_shape, numbers in by_head.get(candidate, {}).items():
-                    if other_shape != shape:
-                        found.update(number for number in numbers if len(self[number]["path"]) < len(path))
-        return found
-
-    def _release(self, number: str) -> None:
-        """Detach a log from its inode, which no longer holds it."""
-        self.releases += self._by_inode.pop(self[number]["inode"], None) is not None
-        self._update(number, inode=0)
-
-    def _update(self, number: str, **fields: Any) -> None:
-        log = self[number]
-        if any(log.get(name) != value for name, value in fields.items()):
-            self._unindex(number)
-            log.update(fields)
-            self._index(number)
-        self.position.changed.add(number)
+    def _detach(self, number: str) -> None:
+        self._by_inode.pop(self[number]["inode"], None)
+        self.update(number, inode=0)
+        self._homeless.add(number)
+        self._index(number)
 
     def _index(self, number: str) -> None:
+        size, checksum = self[number].get("head", (0, 0))
+        self._by_head.setdefault(size, {}).setdefault(checksum, set()).add(number)
+        path = self[number]["path"]
+        self._by_name.setdefault((os.path.dirname(path), stem_of(path)), set()).add(number)
+
+    # -- identification --------------------------------------------------------------------------------------
+
+    def identify(self, file: ListedFile) -> tuple[str | None, ListedFile | None]:
+        """Decide which log a file holds.
+
+        Returns:
+            The number of the log to read from the file, or None if it has nothing to read. If the file is a
+            copy, also its original. A copy has no log of its own until the original has been read that far.
+
+        Raises:
+            FileNotFoundError: A file has changed since the scan in a way that affects the result.
+        """
+        if file not in self._verified:
+            self._verify(file)
+        own = self.of_file(file)
+        if own is not None and self._is_settled(self[own], file):
+            return own, None
+        head = head_of(file)
+        if not head or (file.path.endswith(COMPRESSED) and file.size < SIGNATURE_BYTES and b"\n" not in head):
+            self._attach(own, file)  # it may become a copy, so it is identified again before it is read
+            return None, None
+        number, is_complete = self._longest(file, head, own)
+        log = self[number] if number is not None and last_mark(self[number]).position else None
+        is_known = log is not None and number == own and (is_complete or log["path"] == file.path)
+        original = None if is_known else self._original(file)
+        if original is not None:
+            self.identify(original)
+            if not is_complete or self.of_file(original) == number:  # else it only has the same first lines
+                self._add_copy(file, head, original)
+                return None, original
+        if log is None and self._add_short_copy(file, head):
+            return None, None
+        if number is None:
+            self._mark_superseded(file, head)
+        elif number != own and not self._is_related(file, self[number]):
+            path, size = self[number]["path"], last_mark(self[number]).position
+            message = f"begins with the {size} bytes that were read from {path}, so they are not read again"
+            self._reports.warn(file.path, message)
+        number = self._attach(number, file)
+        if "line_sums" not in self[number]:
+            self.update(number, **_describe_head(head[: last_mark(self[number]).position]))
+        return None if "copy" in self[number] else number, None
+
+    def may_hold(self, file: ListedFile, number: str) -> bool:
+        """Return whether a file outside the scan continues a homeless log, or is its short copy."""
         log = self[number]
-        path, head = log["path"], tuple(log.get("head", ()))
-        self._by_path.setdefault(path, set()).add(number)
-        self._head_sizes.update(head[:1])
-        if head or log["marks"][-1][0]:  # a log of which nothing was read cannot be continued
-            by_shape = self._by_root.setdefault(_root(path), {}).setdefault(head, {})
-            by_shape.setdefault(_shape(path), set()).add(number)
+        if self._may_continue(file, log) and holds(file, log):
+            return True
+        return self._is_short_copy(file, head_of(file), log)
 
-    def _unindex(self, number: str) -> None:
-        log = self[number]
-        path = log["path"]
-        _discard(self._by_path, [path], number)
-        _discard(self._by_root, [_root(path), tuple(log.get("head", ())), _shape(path)], number)
+    def _is_settled(self, log: Log, file: ListedFile) -> bool:
+        """Return whether a file that holds a log cannot be anything else, as when it has only grown."""
+        return (
+            log["path"] == file.path
+            and "line_sums" in log
+            and not log.keys() & {"copy", "superseded", "gone"}
+        )
 
+    def _longest(self, file: ListedFile, head: bytes, own: str | None) -> tuple[str | None, bool]:
+        """Return the longest log that a file can continue, and whether the file ends with that log."""
+        groups = [by_checksum.get(crc32(head[:size]), set()) for size, by_checksum in self._by_head.items()]
+        if sum(map(len, groups)) > GONE_MAX:  # many logs have moved at once, as in a restored directory
+            directory = os.path.dirname(file.path)
+            stems = (stem_of(file.path), *stems_in(file.path))
+            nearby = {number for stem in stems for number in self._by_name.get((directory, stem), ())}
+            found = self._longest_of(file, {n for group in groups for n in group & nearby}, own)
+            if found[0] not in (None, own):
+                return found
+        return self._longest_of(file, set().union(*groups), own)
 
-def _discard(index: dict[Any, Any], keys: list[Any], number: str) -> None:
-    """Remove a number from the set at `keys` in nested dicts, and the containers that become empty."""
-    key, *rest = keys
-    if key in index:
-        if rest:
-            _discard(index[key], rest, number)
-        else:
-            index[key].discard(number)
-        if not index[key]:
-            del index[key]
+    def _longest_of(self, file: ListedFile, numbers: set[str], own: str | None) -> tuple[str | None, bool]:
+        numbers &= self._homeless
+        marks = {
+            number: last_mark(self[number])
+            for number in (numbers if own is None else {*numbers, own})
+            if self._may_continue(file, self[number])
+        }
+        if not marks:
+            return None, False
+        digests = digests_at(file, [mark.position + more for mark in marks.values() for more in (0, 1)])
+        matches = []
+        for number, (position, expected) in marks.items():
+            log, is_complete = self[number], position + 1 not in digests
+            has_moved = number != own or log["path"] != file.path
+            is_closed = "copy" in log or (has_moved and file.modified_ns >= log.get("superseded", 1 << 64))
+            if digests.get(position) == expected and (is_complete or not is_closed):
+                rank = position, number == own, self._is_related(file, log), int(number)
+                matches.append((rank, number, is_complete))
+        return max(matches)[1:] if matches else (None, False)
 
+    def _may_continue(self, file: ListedFile, log: Log) -> bool:
+        """Return whether equal content would prove that a file continues a log. A few bytes alone do not."""
+        position = last_mark(log).position
+        if file.inode == log["inode"] or position >= MARK_BYTES:
+            return True
+        return (position > 0 or "gone" not in log) and is_named_after(file.path, log["path"])
 
-def _root(path: str) -> str:
-    """Return the part of a path that rotation keeps: logs/app, for app.log.1 or app-20260102.log.gz."""
-    name = os.path.basename(path)
-    return path[: len(path) - len(name)] + name.partition(".")[0]
+    def _is_related(self, file: ListedFile, log: Log) -> bool:
+        return file.path == log["path"] or any(
+            is_named_after(file.path, log[key]) for key in ("path", "name")
+        )
 
+    def _original(self, file: ListedFile) -> ListedFile | None:
+        """Return a file that this one is named after, and whose beginning it only repeats."""
+        for other in self._namesakes(file):
+            if is_prefix(file, other):
+                return other
+            if not other.path.endswith(COMPRESSED) and not self._verify(other):
+                raise FileNotFoundError(f"{other.path} was truncated after the scan")
+        return None
 
-def _shape(path: str) -> str:
-    """Return a file name with its decimal and hexadecimal numbers masked."""
-    return _NUMBERS.sub("#", os.path.basename(path))
+    def _namesakes(self, file: ListedFile) -> Iterator[ListedFile]:
+        if not self._by_stem:
+            for other in sorted(self._files.values()):
+                for directory in (os.path.dirname(other.path), None):
+                    by_shape = self._by_stem.setdefault((directory, stem_of(other.path)), {})
+                    by_shape.setdefault(shape_of(other.path), deque(maxlen=ORIGINALS_MAX)).appendleft(other)
+        found = dict.fromkeys(
+            other
+            for directory in (os.path.dirname(file.path), None)
+            for stem in reversed(stems_in(file.path))
+            for series in self._by_stem.get((directory, stem), {}).values()
+            for other in series
+        )
+        return (
+            other for other in found if other.inode != file.inode and is_named_after(file.path, other.path)
+        )
 
+    def _is_short_copy(self, file: ListedFile, head: bytes, log: Log) -> bool:
+        """Return whether rotation copied a log to this file before the last lines were read from the original.
 
-def _may_be_copy(path: str, other: str) -> bool:
-    """Return whether a copy of `path` could be named `other`, such as app.log.1 or app.old for app.log."""
-    stem = os.path.splitext(path)[0]
-    return other.startswith(stem) and not other[len(stem) : len(stem) + 1].isalnum()
+        Only some of the content can be compared. But unlike an earlier or a later log with the same first
+        lines, such a copy was written while the log was growing.
+        """
+        if "line_sums" not in log or not log["written"][0] <= file.modified_ns <= log["written"][1]:
+            return False
+        lines = _line_checksums(head[: log["head"][0]])
+        if not _is_rotation_of(file.path, log) or not log["line_sums"].startswith(lines):
+            return False
+        if len(head) >= log["head"][0] and crc32(head[: log["head"][0]]) != log["head"][1]:
+            return False
+        marks = dict(log["marks"])
+        digests = digests_at(file, marks)
+        return len(digests) < len(marks) and digests.items() <= marks.items()
 
-
-def open_listed(path: str, inode: int, report: Report | None = None) -> BinaryIO:
-    """Open a file's decoded content. Raise `FileNotFoundError` if another file has replaced it."""
-    file = open_binary(path, report)
-    try:
-        if os.stat(path).st_ino != inode % INODES:
-            raise FileNotFoundError(path)
-    except OSError:
-        file.close()
-        raise
-    return file
-
-
-def _digest(content: bytes) -> str:
-    return blake2b(content, digest_size=8).hexdigest()
-
-
-def _digests(path: str, inode: int, positions: Iterable[int]) -> dict[int, str]:
-    """Return the digest of the bytes before each position that the file reaches, in one forward pass."""
-    found: dict[int, str] = {}
-    before, at = b"", 0
-    with open_listed(path, inode) as file:
-        for position in sorted({*positions} - {0}):
-            if position - MARK_BYTES > at:
-                before, at = b"", position - MARK_BYTES
-                if file.seek(at) != at:
-                    break
-            content = file.read(position - at)
-            before, at = (before + content)[-MARK_BYTES:], at + len(content)
-            if at < position:
-                break
-            found[position] = _digest(before)
-    return found
-
-
-def _holds(path: str, inode: int, log: Log) -> bool:
-    """Return whether a file contains the bytes that were last read from `log`."""
-    position, digest = log["marks"][-1]
-    return not position or _digests(path, inode, [position]).get(position) == digest
-
-
-def _continues(log: Log, path: str, digests: Mapping[int, str]) -> bool:
-    """Return whether a file matches the last of the log's marks that it is long enough to reach."""
-    reached = [mark for mark in log["marks"] if mark[0] in digests]
-    if not reached or digests[reached[-1][0]] != reached[-1][1]:
+    def _add_short_copy(self, file: ListedFile, head: bytes) -> bool:
+        """Record a file as the copy of a homeless log if it is one. Return whether it is."""
+        for number in sorted(self._homeless):
+            if self._is_short_copy(file, head, self[number]) and not self._has_successor(self[number]):
+                self._record_copy(file, head, end_of(file), number)
+                self._reports.warn(
+                    file.path,
+                    f"seems to be a copy of {self[number]['path']} from before that was truncated, so it is not "
+                    "read; if it is a different log, its lines are missing",
+                )
+                return True
         return False
-    # Under the same name the file must contain the whole log: two logs may share a first line.
-    return log["path"] != path or (reached[-1] is log["marks"][-1] and reached[-1][0] >= MARK_BYTES)
+
+    def _has_successor(self, log: Log) -> bool:
+        """Return whether a rotated file holds all of a homeless log."""
+        for other in self._files.values():
+            if _is_rotation_of(other.path, log):
+                with suppress(StreamlogError):
+                    if holds(other, log):
+                        return True
+        return False
+
+    def _add_copy(self, file: ListedFile, head: bytes, original: ListedFile) -> None:
+        end = end_of(file)
+        if digests_at(original, [end.position]).get(end.position) != end.digest:
+            raise FileNotFoundError(f"{original.path} was truncated after the scan")
+        self._record_copy(file, head, end, self.of_file(original))
+
+    def _record_copy(self, file: ListedFile, head: bytes, end: Mark, original: str | None) -> None:
+        """Give a copy its own log once its content has been read, so that it can outlive the original."""
+        own = self.of_file(file)
+        if original is not None:
+            first, last = self[original]["written"]
+            self.update(original, written=[min(first, file.modified_ns), last])
+            if _is_rotation_of(file.path, self[original]):
+                self.update(original, copied=file.modified_ns)
+        if original is not None and end.position <= last_mark(self[original]).position:
+            number = self._attach(own if self.is_copy(file) else None, file)
+            self.update(number, marks=[[0, ""], list(end)], copy=True, **_describe_head(head))
+        elif own is not None:
+            self._detach(own)
+            self.update(own, gone=True)
+
+    def _mark_superseded(self, file: ListedFile, head: bytes) -> None:
+        """Find the rotated logs that consist only of the lines with which the next log at their path begins."""
+        for number in self._rotated.get(self._origins.get(file.path, (file.path, 0))[0], ()):
+            log = self[number]
+            if "superseded" in log or not _is_rotation_of(log["path"], log):
+                continue
+            size, checksum = log.get("head", (0, None))
+            if crc32(head[:size]) == checksum and holds(file, log):
+                self.update(number, superseded=file.modified_ns)
+
+    def _attach(self, number: str | None, file: ListedFile) -> str:
+        """Make a file the holder of a log, or of a new log. Return the log's number."""
+        own = self.of_file(file)
+        if own is not None and own != number:
+            self._detach(own)
+            self.update(own, gone=True)
+        name, since = self._origins.get(file.path, (file.path, None))
+        if number is None:
+            self._last_number += 1
+            number = str(self._last_number)
+            self.by_number[number] = self.position[number] = {"inode": 0, "marks": [[0, ""]], "name": name}
+        log = self[number]
+        self._by_inode.pop(log["inode"], None)
+        self._by_inode[file.inode] = number
+        self._homeless.discard(number)
+        if is_named_after(file.path, log["name"]):
+            name = log["name"]
+        self.update(number, path=file.path, inode=file.inode, name=name, gone=None, finished=None)
+        if name != file.path:
+            self._rotated.setdefault(name, set()).add(number)
+        if "written" not in log or not (last_mark(log).position or "copied" in log):
+            log["written"] = [file.modified_ns, file.modified_ns]
+        if since is not None:
+            log.setdefault("since", since)
+        return number
 
 
-def _is_prefix(path: str, inode: int, other: str, other_inode: int) -> bool:
-    """Return whether the whole content of a file is a prefix of another file."""
-    with open_listed(path, inode) as file:
-        size = 0
-        while content := file.read(CHUNK_BYTES):
-            size += len(content)
-    return _digests(path, inode, [size]).get(size) == _digests(other, other_inode, [size]).get(size)
+def _is_rotation_of(path: str, log: Log) -> bool:
+    name = os.path.basename(log["name"]).removesuffix(".tmp")
+    return name in names_before_rotation(os.path.basename(path))
+
+
+def _describe_head(content: bytes) -> dict[str, Any]:
+    """Return the `head` and `line_sums` entries of a log that begins with `content`."""
+    size = min(len(content), HEAD_BYTES)
+    size -= size % HEAD_STEP if size > HEAD_STEP else 0
+    return (
+        {"head": [size, crc32(content[:size])], "line_sums": _line_checksums(content[:size])} if size else {}
+    )
+
+
+def _line_checksums(content: bytes) -> str:
+    return "".join(f"{crc32(line) & 0xFFFF:04x}" for line in content.split(b"\n", HEAD_LINES)[:-1])

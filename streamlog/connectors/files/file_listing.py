@@ -22,7 +22,7 @@ class ListedFile(NamedTuple):
     size: int
 
 
-def _reading_order(file: ListedFile) -> tuple[int, str]:
+def reading_order(file: ListedFile) -> tuple[int, str]:
     """Sort by modification time, then by path, with a rotated `app.log.1` before `app.log`.
 
     File times are coarse, so both have the same time just after a rotation.
@@ -54,7 +54,24 @@ class Listing:
                 matches = [given]
             if not sum([self._add(path) for path in matches]):
                 self.unmatched.append(given)
-        self.files = sorted(self._files.values(), key=_reading_order)
+        self.files = sorted(self._files.values(), key=reading_order)
+
+    def __contains__(self, path: str) -> bool:
+        return path in self._files
+
+    def other_file(self, path: str) -> ListedFile | None:
+        """Describe a regular file that is not in the listing, or return None if there is none at `path`."""
+        try:
+            status = os.lstat(path)
+        except OSError:
+            return None
+        return self._describe(path, status) if S_ISREG(status.st_mode) and path not in self else None
+
+    def _describe(self, path: str, status: os.stat_result) -> ListedFile:
+        inode = status.st_ino
+        if self._devices.setdefault(inode, status.st_dev) != status.st_dev:  # inodes are per device
+            inode += status.st_dev * INODES
+        return ListedFile(status.st_mtime_ns, path, inode, status.st_size)
 
     def _add(self, path: str) -> bool:
         """Add a file, or the files below a directory. Return whether the path exists."""
@@ -69,10 +86,7 @@ class Listing:
             self.unreadable[path] = reason_of(error)
             return True
         if S_ISREG(status.st_mode):
-            inode = status.st_ino
-            if self._devices.setdefault(inode, status.st_dev) != status.st_dev:  # inodes are per device
-                inode += status.st_dev * INODES
-            self._files[path] = ListedFile(status.st_mtime_ns, path, inode, status.st_size)
+            self._files[path] = self._describe(path, status)
         elif S_ISDIR(status.st_mode):
             self._add_directory(path)
         elif not S_ISSOCK(status.st_mode):

@@ -14,11 +14,13 @@ import os
 from collections.abc import Iterator
 from typing import BinaryIO, Final, NamedTuple
 
-from streamlog.connectors.files.file_identity import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, Logs, open_listed
+from streamlog.connectors.files.file_content import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, digest, open_listed
+from streamlog.connectors.files.file_identity import Logs, last_mark
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split, lines
 from streamlog.connectors.files.file_reports import Reports
 from streamlog.errors import StreamlogError
+from streamlog.files.binary_files import reject_known_formats
 from streamlog.record import Record
 
 LEADING_HOLE: Final = bytes(4)
@@ -82,15 +84,16 @@ class FileReader:
     """
 
     def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules, reports: Reports) -> None:
-        self._path, self._inode = file.path, file.inode
+        self._file, self._path, self._modified_ns = file, file.path, file.modified_ns
         self._logs, self._number = logs, number
         self._headers = (("file", os.fsencode(file.path)),)
         """Created once, because the garbage collector ignores records whose headers it has already seen."""
         self._rules = rules
         self.splits_lines = rules.split is lines
         self._reports = reports
-        self.start = self.position = int(logs[number]["marks"][-1][0])
+        self.start = self.position = last_mark(logs[number]).position
         self._head = b""
+        """The log's first bytes, unless an earlier pass has consumed all of them."""
         self._before = b""
         """The last bytes before `position`."""
         self._buffer = b""
@@ -108,15 +111,24 @@ class FileReader:
 
         Raises:
             FileNotFoundError: The file was rotated or truncated in the meantime.
+            UnsupportedOperationError: The file is not text.
         """
         conversions: list[str] = []
-        with open_listed(self._path, self._inode, lambda _, done: conversions.append(done)) as file:
-            file.seek(max(0, self.position - MARK_BYTES))
-            self._before = file.read(min(self.position, MARK_BYTES))
+        with open_listed(self._file, lambda _, done: conversions.append(done)) as file:
+            if self.position < HEAD_BYTES:
+                self._head = file.read(self.position)
+                self._before = self._head[-MARK_BYTES:]
+            else:
+                file.seek(self.position - MARK_BYTES)
+                self._before = file.read(MARK_BYTES)
+            if digest(self._before) != last_mark(self._logs[self._number]).digest:
+                raise FileNotFoundError(f"{self._path} was truncated after the scan")
             has_more = True
             while has_more:
                 # Double the buffer so that a long record is not rescanned many times.
                 has_more = self._fill(file, max(CHUNK_BYTES, len(self._buffer)))
+                if not self.position:
+                    reject_known_formats(self._buffer)
                 # Compressed files are never appended to.
                 is_complete = self._rules.is_complete or "decompressed" in "".join(conversions)
                 if self._rules.skips_holes and b"\0" in self._buffer:
@@ -141,7 +153,7 @@ class FileReader:
 
     def _count_lines(self, size: int) -> int:
         count = 0
-        with open_listed(self._path, self._inode) as file:
+        with open_listed(self._file) as file:
             while size and (content := file.read(min(size, CHUNK_BYTES))):
                 count += content.count(b"\n")
                 size -= len(content)
@@ -152,6 +164,7 @@ class FileReader:
         chunk = file.read(size)
         known = (self._before + self._buffer[-MARK_BYTES:])[-MARK_BYTES:]
         try:
+            self._modified_ns = os.fstat(file.fileno()).st_mtime_ns
             current = os.pread(file.fileno(), len(known), self.position + len(self._buffer) - len(known))
         except io.UnsupportedOperation:  # compressed or converted content cannot be read at an offset
             current = known
@@ -180,9 +193,7 @@ class FileReader:
         self.position += size
 
     def _store_position(self) -> None:
-        if not self._logs[self._number]["marks"][-1][0]:
-            self._logs.set_head(self._number, self._head)
-        self._logs.advance(self._number, self.position, self._before)
+        self._logs.advance(self._number, self.position, self._before, self._head, self._modified_ns)
 
     def _pass_holes(self, is_final: bool) -> Iterator[Segment]:
         """Consume the holes in the buffer and the records before them.

@@ -18,7 +18,6 @@ from typing import Final
 
 import msgspec
 
-from streamlog.files.binary_files import reject_known_formats
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
 from streamlog.files.documents import Documents, Entries
@@ -85,7 +84,6 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Spl
     def split(
         content: bytes, headers: Headers, takes_line: bool, takes_record: bool
     ) -> tuple[list[Record], int]:
-        reject_known_formats(content)
         whole, size = split_lines(content, takes_line)
         left = content[size:]
         splitter = Documents()

@@ -1,7 +1,7 @@
 """The file source, which tails log files across rotation, truncation and compression.
 
-    file_listing.py --> file_identity.py --> file_reader.py --> batches of about 1 MiB, from one or many files
-    which files exist   which log each is    its new records
+    file_listing.py --> rotated_files.py --> file_identity.py --> file_reader.py --> batches of about 1 MiB
+    which files match   where logs moved     which log each is    its new records
 
 A file that cannot be read is skipped and reported (`file_reports.py`), and the other files are still copied.
 Its position does not move, so it is read once it has been repaired.
@@ -16,12 +16,14 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
-from streamlog.connectors.files.file_identity import CHUNK_BYTES, Copy, Log, Logs, open_listed
-from streamlog.connectors.files.file_listing import ListedFile, Listing, reason_of
+from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
+from streamlog.connectors.files.file_identity import Log, Logs, last_mark
+from streamlog.connectors.files.file_listing import ListedFile, Listing, reading_order, reason_of
 from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
@@ -34,9 +36,11 @@ from streamlog.connectors.files.file_records import (
 )
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports
 from streamlog.connectors.files.pattern_records import PatternRecords, compile_pattern
+from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.files import FilePath, line_ending_warning
+from streamlog.files.binary_files import NUL_WARNING
 from streamlog.files.csv_cells import SPREADSHEETS
 from streamlog.files.csv_options import CsvOptions, csv_options
 from streamlog.record import Record
@@ -158,11 +162,18 @@ class FileSource:
         self._options = options
         self._clock = SystemClock()
         self._reports = Reports()
-        self._logs = Logs({})
+        self._logs = Logs({}, self._reports)
+        self._rotated_files = RotatedFiles()
+        self._files: dict[str, ListedFile] = {}
+        """The files of the latest scan by path, in reading order."""
         self._done: dict[str, ListedFile] = {}
         """The files that need not be read again until they change."""
-        self._copies: dict[str, tuple[ListedFile, int]] = {}
-        """The same for copies, which are also checked again when `Logs.releases` changes."""
+        self._copies: dict[ListedFile, ListedFile] = {}
+        """The original of each copy that has not been reported yet."""
+        self._missing: set[str] = set()
+        """The logs that the previous scan did not find."""
+        self._idle: set[str] = set()
+        """The missing logs that were seen to have stopped growing, so that their deletion loses nothing."""
         self._segments: list[Segment] = []
         """The current batch."""
 
@@ -193,8 +204,8 @@ class FileSource:
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        self._logs = Logs(position or {})
-        self._done, self._copies, self._segments = {}, {}, []
+        self._logs = Logs(position or {}, self._reports)
+        self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
         try:
             listing = self._scan()
             for path in listing.unmatched:
@@ -203,17 +214,21 @@ class FileSource:
                 yield from self._batches(listing)
                 listing = self._scan()
         finally:
+            self._report_copies(0)
             self._reports.flush()
 
     def _scan(self) -> Listing:
         listing = Listing(self._paths)
-        paths = {file.path for file in listing.files}
-        self._logs.set_live({file.inode: file.path for file in listing.files})
+        rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
+        self._files = {file.path: file for file in sorted([*listing.files, *rotated], key=reading_order)}
+        paths = self._files.keys()
         self._reports.keep_files(paths | listing.unreadable.keys())
         self.unfinished &= paths
-        for known in (self._done, self._copies):
-            for path in known.keys() - paths:
-                del known[path]
+        for path in self._done.keys() - paths:
+            file = self._done.pop(path)
+            number = self._logs.of_file(file)
+            if number is not None and self._is_older(file, FINISHED_MS):
+                self._idle.add(number)
         for path, reason in listing.unreadable.items():
             self._reports.skip_file(path, f"{path}: {reason}")
         for path in listing.linked_directories:
@@ -223,13 +238,10 @@ class FileSource:
         return listing
 
     def _batches(self, listing: Listing) -> Iterator[Batch]:
-        """Yield the new records of the listed files, or one empty batch if another scan would find none."""
-        releases, is_idle, size = self._logs.releases, True, 0
-        for file in listing.files:
-            if self._done.get(file.path) == file or self._copies.get(file.path) == (
-                file,
-                self._logs.releases,
-            ):
+        """Yield the new records of the scanned files, or one empty batch if another scan would find none."""
+        is_idle, is_stable, size = True, True, 0
+        for file in self._files.values():
+            if self._done.get(file.path) == file:
                 continue
             try:
                 for segment in self._read(file):
@@ -240,13 +252,60 @@ class FileSource:
                         yield from self._flush()
                         size = 0
             except FileNotFoundError:
-                is_idle = False  # it was rotated during the read
+                is_stable = False  # it was rotated during the read
             except (OSError, StreamlogError, ValueError, RecursionError) as error:
                 self._skip(file, error)
+            else:
+                if file.path not in listing:
+                    self._finish(file)
         yield from self._flush()
-        if is_idle and releases == self._logs.releases:
+        self._report_copies(QUIET_MS)
+        if is_stable:
+            self._report_missing(listing)
+        if is_idle and is_stable and not self._missing:
             self._logs.evict(unreadable=tuple(listing.unreadable))
             yield [], self._position()
+
+    def _finish(self, file: ListedFile) -> None:
+        """Record that a rotated file has been read, so that later runs need not decompress it again."""
+        number = self._logs.of_file(file)
+        is_read = self._done.get(file.path) == file and file.path not in self.unfinished
+        if number is not None and is_read and self._is_older(file, QUIET_MS):
+            self._logs.update(number, finished=[file.modified_ns, file.size, self._clock.wall_ms()])
+
+    def _report_copies(self, age_ms: int) -> None:
+        """Warn about the copies that are not part of a rotation in progress."""
+        for file, original in list(self._copies.items()):
+            is_current = self._files.get(file.path) == file and original.path in self._files
+            if is_current and age_ms and not self._is_older(file, age_ms):
+                continue
+            del self._copies[file]
+            with suppress(OSError, StreamlogError):
+                if is_current and is_prefix(file, original):
+                    message = f"is a copy of {original.path}, so its lines are not read again"
+                    self._reports.warn(file.path, message)
+
+    def _report_missing(self, listing: Listing) -> None:
+        """Warn about the logs that two scans in a row have not found. One scan can miss a file that moves."""
+        missing = self._logs.missing()
+        for number in sorted(missing & self._missing, key=int):
+            log = self._logs[number]
+            path, size = log["path"], last_mark(log).position
+            if not self._logs.give_up(number) or path.startswith(tuple(listing.unreadable)):
+                continue
+            if path in listing:
+                self._reports.warn(
+                    path,
+                    f"was replaced or truncated after {size} bytes were read, and no rotated file continues "
+                    "them; it is copied from its start, so lines may be missing or repeated",
+                )
+            elif not (number in self._idle or self._options.complete or os.path.lexists(path)):
+                self._reports.warn(
+                    path,
+                    f"was deleted or moved away after {size} bytes were read; any later lines are missing",
+                )
+        self._missing = missing - self._missing
+        self._idle &= self._missing
 
     def _flush(self) -> Iterator[Batch]:
         """Yield the buffered records, if there are any: an empty batch would signal the end of the data."""
@@ -286,12 +345,13 @@ class FileSource:
         """Yield a file's records after the position of its log."""
         path, options = file.path, self._options
         self.unfinished.discard(path)
-        number = self._logs.identify(path, file.inode)
-        if isinstance(number, Copy):
+        number, original = self._logs.identify(file)
+        if number is None:
             self._reports.clear_file(path)
-            self._copies[path] = file, self._logs.releases
-            if self._is_older(file, QUIET_MS):  # otherwise this is probably a rotation in progress
-                self._reports.warn(path, f"is a copy of {number.original}, so its lines are not read again")
+            if original is not None:
+                self._copies[file] = original
+            if original is None or self._logs.is_copy(file):
+                self._done[path] = file
             return
         is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
         split = self._splitter(file, self._logs[number], is_finished)
@@ -299,11 +359,6 @@ class FileSource:
         rules = Rules(split, bytes_max, options.complete, is_quiet, skips_holes=options.format != "csv")
         reader = FileReader(file, self._logs, number, rules, self._reports)
         is_first = not reader.start
-        if is_first and options.format == "csv" and self._logs.has_replaced_another(number):
-            self._reports.warn(
-                path,
-                "was replaced, so it is copied from its start; the rows copied before remain in the topic",
-            )
         for segment in reader.segments():
             if is_first and options.format != "csv":
                 self._check_first_line(path, segment.content, split is lines)
@@ -324,8 +379,8 @@ class FileSource:
             return json_documents(warn, options.envelopes)
         if options.format == "csv":
             records = CsvRecords(log, options.csv, warn, is_finished)
-            if log["marks"][-1][0] and "layout" not in log:  # the file was read as plain lines so far
-                with open_listed(file.path, file.inode) as content:
+            if last_mark(log).position and "layout" not in log:  # the file was read as plain lines so far
+                with open_listed(file) as content:
                     records.look(content.read(CHUNK_BYTES))
             return records
         split: Split = rows if _CSV.search(file.path) else lines
@@ -342,9 +397,7 @@ class FileSource:
         line, newline, _ = content.partition(b"\n")
         warning = line_ending_warning(line, not newline)
         if b"\0" in line:
-            self._reports.warn(
-                path, "has NUL bytes in its first line; it may be binary, or UTF-16 without a byte order mark"
-            )
+            self._reports.warn(path, NUL_WARNING)
         elif warning is not None and not (newline and (self._options.format or self._options.pattern)):
             self._reports.warn(path, warning, once_per_source=bool(newline))
         elif is_plain and line.strip() in (b"[", b"{"):

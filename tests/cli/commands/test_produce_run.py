@@ -76,6 +76,33 @@ def test_compressed_tar_archive_is_rejected(cli: Any, tmp_path: Path) -> None:
     done.failed(1, "is a tar archive", "tar -xf", "Nothing was written")
 
 
+@pytest.mark.parametrize("format", ["value", "key-value", "json", "csv"])
+@pytest.mark.parametrize(
+    ("data", "kind"),
+    [
+        (b"PK\x03\x04\x14\0\n1\n", "a workbook"),
+        (b"%PDF-1.7\n1\n", "a PDF"),
+        (b"\x89PNG\r\n\x1a\n", "an image"),
+        (tarfile.TarInfo("app.log").tobuf() + LOG, "a tar archive"),
+    ],
+    ids=["zip", "pdf", "png", "tar"],
+)
+def test_input_that_is_not_text_is_rejected(cli: Any, data: bytes, kind: str, format: str) -> None:
+    done = cli("produce", "logs", "--create", "--format", format, stdin=data)
+    done.failed(1, f"stdin is not text but {kind}", "Nothing was written")
+
+
+@pytest.mark.parametrize("option", ["--raw", "--whole-file"])
+def test_input_that_is_not_text_is_stored_on_request(cli: Any, option: str) -> None:
+    assert cli("produce", "logs", "--create", option, stdin=b"PK\x03\x04\0\n").err == ""
+    assert cli("consume", "logs").out == b"PK\x03\x04\0\n"
+
+
+def test_nul_bytes_in_the_first_line_cause_a_warning(cli: Any) -> None:
+    done = cli("produce", "logs", "--create", stdin="one\n".encode("utf-16-le"))
+    assert done.code == 0 and "UTF-16 without a byte order mark" in done.err
+
+
 @pytest.mark.integration
 def test_interrupted_compressed_pipe_is_not_reported_as_truncated(process: Any, cli: Any) -> None:
     cli("topics", "create", "logs")

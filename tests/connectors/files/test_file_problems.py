@@ -5,13 +5,16 @@ from __future__ import annotations
 import gzip
 import json
 import os
+import shutil
 from datetime import datetime, timezone
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
 
 from streamlog import connectors
-from streamlog.connectors.files import file_identity, file_source
+from streamlog.connectors.files import file_content, file_source
+from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.running.positions import Positions
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import values
@@ -69,7 +72,7 @@ def test_unreadable_file_is_retried_while_following(monkeypatch: pytest.MonkeyPa
     source = connectors.files("logs")
     batches = source(None)
     with monkeypatch.context() as patch:
-        patch.setattr(file_identity, "open_binary", deny)
+        patch.setattr(file_content, "open_binary", deny)
         assert next(batches)[0] == []
     assert source.details() == {"skipped": ["logs/a.log: Permission denied"]}
     assert [record.value for record in next(batches)[0]] == [b"one"]
@@ -86,6 +89,13 @@ def test_unreadable_directory_is_named(copy, paths: str) -> None:
         assert copy(connectors.files(paths)) == ([b"one"], ["logs/private: Permission denied"])
     finally:
         os.chmod("logs/private", 0o700)
+
+
+@pytest.mark.parametrize("format", [None, "json", "csv"])
+def test_file_that_is_not_text_is_skipped(copy, format: str | None) -> None:
+    save("sales", b"PK\x03\x04\x14\0\n1\n")
+    found, [skipped] = copy(connectors.files("logs", format=format))
+    assert not found and skipped.startswith("logs/sales: it is not text but a workbook")
 
 
 def test_links_pipes_and_missing_files_are_named(copy, caplog) -> None:
@@ -164,9 +174,9 @@ def test_equal_files_are_separate_logs_unless_named_like_a_copy(copy, caplog) ->
 
 @pytest.mark.parametrize("names", ["job.%d.log", "job.%d.out job.%d.stderr"])
 def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, names: str) -> None:
-    comparisons = []
-    continues = file_identity._continues
-    monkeypatch.setattr(file_identity, "_continues", lambda *all: comparisons.append(1) or continues(*all))
+    opened = []
+    open_binary = file_content.open_binary
+    monkeypatch.setattr(file_content, "open_binary", lambda *all: opened.append(1) or open_binary(*all))
     for number in range(200):
         for name in names.split():
             save(name % number, f"{name % number} has started\n".encode())
@@ -174,11 +184,25 @@ def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, nam
     positions, batches = Positions(cluster, "logs", "t"), connectors.files("logs")(None)
     records, position = next(batches)
     assert len(records) == len(positions.changes(position)) == 200 * len(names.split())
-    assert not comparisons
+    assert len(opened) <= 4 * len(records)  # to identify it, to compare it with its namesake, and to read it
     positions.stored(position)
     save(names.split()[0] % 7, b"more\n", "ab")
     records, position = next(batches)
     assert len(records) == len(position.changed) == len(positions.changes(position)) == 1
+
+
+def test_work_per_restored_file_does_not_grow_with_their_number(copy, monkeypatch) -> None:
+    """All inodes change, and all files begin alike."""
+    for number in range(300):
+        save(f"job.{number}.log", b"header\n" * 200 + b"%d\n" % number)
+    copy()
+    os.rename("logs", ".original")
+    shutil.copytree(".original", "logs")
+    compared = []
+    may_continue = Logs._may_continue
+    monkeypatch.setattr(Logs, "_may_continue", lambda *all: compared.append(1) or may_continue(*all))
+    assert copy() == ([], [])
+    assert len(compared) == 300
 
 
 def test_overwritten_csv_file_causes_a_warning(copy, caplog) -> None:
@@ -237,3 +261,30 @@ def test_pattern_with_a_date_order(cluster, copy) -> None:
 def test_invalid_pattern_options(options: dict, message: str) -> None:
     with pytest.raises(ConfigError, match=message):
         connectors.files("logs", **options)
+
+
+def test_earlier_position_finds_rotated_files_outside_the_pattern() -> None:
+    save("app.log.1", b"older\n", modified=0.9e9)
+    save("app.log", b"one\n")
+    _, position = next(connectors.files("logs/*.log")(None))
+    stored = {"1": {name: position["1"][name] for name in ("path", "inode", "marks")}}
+    os.rename("logs/app.log.1", "logs/app.log.3")
+    save("app.log.2.gz", gzip.compress(b"one\ntwo\n"), modified=1.1e9)
+    save("app.log.1", b"three\n", modified=1.2e9)
+    save("app.log", b"four\n", modified=1.3e9)
+    batches = takewhile(bool, (records for records, _ in connectors.files("logs/*.log")(stored)))
+    assert sorted(record.value for records in batches for record in records) == [b"four", b"three", b"two"]
+
+
+def test_finished_archives_outside_the_pattern_are_not_opened_again(copy, monkeypatch) -> None:
+    source = connectors.files("logs/*.log")
+    save("app.log", b"one\n")
+    copy(source)
+    save("app.log.1.gz", gzip.compress(b"one\ntwo\n"), modified=1.1e9)
+    save("app.log", b"three\n", modified=1.2e9)
+    assert copy(source) == ([b"two", b"three"], [])
+    opened = set()
+    open_binary = file_content.open_binary
+    monkeypatch.setattr(file_content, "open_binary", lambda *all: opened.add(all[0]) or open_binary(*all))
+    assert copy(source) == ([], [])
+    assert opened == {"logs/app.log"}

@@ -9,7 +9,6 @@ import pytest
 
 from streamlog import Record
 from streamlog.connectors.files.file_records import json_documents, lines, lines_from, rows
-from streamlog.errors import UnsupportedOperationError
 from streamlog.files import csv_rows
 
 HEADERS = (("file", b"a"),)
@@ -114,8 +113,3 @@ def test_data_that_resembles_an_envelope_is_reported_once(document: bytes) -> No
     assert document not in split_values(json_documents(warnings.append), content)[0]
     assert len(warnings) == 1 and "--no-envelopes" in warnings[0]
     assert split_values(json_documents(pytest.fail, envelopes=False), content) == ([document] * 2, b"")
-
-
-def test_workbook_is_not_read_as_json() -> None:
-    with pytest.raises(UnsupportedOperationError, match="workbook"):
-        documents(b"PK\x03\x04\x14\0\n", (), True, True)

@@ -329,3 +329,151 @@ def test_killed_while_logs_are_rotated(logs: Path, tmp_path: Path, seed: int) ->
         found = values(cluster, "lines")
     assert found.count(HEADER[:-1]) == heads
     assert sorted(line for line in found if line != HEADER[:-1]) == lines(0, number)
+
+
+BANNER = [b"# option_%d = its usual value" % number for number in range(60)]
+
+
+def start_log(path: Path, start: int, end: int, modified: float) -> None:
+    path.write_bytes(b"".join(line + b"\n" for line in BANNER) + text(start, end))
+    os.utime(path, (modified, modified))
+
+
+def compress(path: Path, target: Path) -> None:
+    target.parent.mkdir(exist_ok=True)
+    target.write_bytes(gzip.compress(path.read_bytes()))
+    path.unlink()
+
+
+@pytest.mark.parametrize("count", [0, 1, 50])
+@pytest.mark.parametrize(
+    "name", ["app.log.1", "app-2026-01-05.1", "old/app.log.1", "../old/app.log.1", "app.log.old"]
+)
+@pytest.mark.parametrize("method", ["rename", "compress", "copytruncate"])
+def test_rotated_file_is_finished_outside_the_pattern(logs: Path, copy, caplog, method, name, count) -> None:
+    log, target = logs / "app.log", logs / name
+    target.parent.mkdir(exist_ok=True)
+    append(log, text(0, count))
+    assert copy("*.log") == lines(0, count)
+    append(log, text(count, 60))
+    if method == "rename":
+        log.rename(target)
+    elif method == "compress":
+        compress(log, Path(f"{target}.gz"))
+    else:
+        shutil.copyfile(log, target)
+        os.truncate(log, 0)
+    append(log, text(60, 120))
+    if not count and method != "rename" and name not in ("app.log.1", "old/app.log.1"):
+        assert copy("*.log") == lines(60, 120)  # neither content nor name leads to the file
+        return
+    assert sorted(copy("*.log")) == lines(count, 120)
+    assert copy("*.log") == []
+    assert not caplog.messages
+
+
+def test_late_lines_of_a_file_that_was_moved_to_any_name(logs: Path, copy) -> None:
+    append(logs / "app.log", text(0, 1))
+    copy("*.log")
+    (logs / "app.log").rename(logs / "yesterday")
+    assert copy("*.log") == []
+    append(logs / "yesterday", text(1, 2))
+    assert copy("*.log") == lines(1, 2)
+
+
+def test_only_rotated_files_are_added_to_the_pattern(logs: Path, copy) -> None:
+    (logs / "other").mkdir()
+    start_log(logs / "app.log.1", 100, 101, 1)  # it precedes the source
+    start_log(logs / "app.log", 0, 1, 2)
+    assert copy("app.log") == [*BANNER, *lines(0, 1)]
+    for name in ("app.log.pos", "app.err", "app-2.log", "web.log.1", "other/app.log", "other/app.log.1"):
+        start_log(logs / name, 200, 201, 3)
+    (logs / "app.log.1").rename(logs / "app.log.3")
+    (logs / "app.log").rename(logs / "app.log.2")
+    start_log(logs / "app.log.1", 1, 2, 4)  # it came and went while the source was stopped
+    start_log(logs / "app.log", 2, 3, 5)
+    assert copy("app.log") == [*BANNER, *lines(1, 2), *BANNER, *lines(2, 3)]
+
+
+def test_file_is_not_followed_once_the_paths_exclude_it(logs: Path, copy, caplog) -> None:
+    append(logs / "a.log", text(0, 1))
+    append(logs / "b.log", text(1, 2))
+    copy()
+    append(logs / "b.log", text(2, 3))
+    assert copy("a.log") == [] and not caplog.messages
+    assert copy() == lines(2, 3)
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+def test_missing_log_is_reported_once(logs: Path, copy, caplog, is_replaced: bool) -> None:
+    append(logs / "app.log", text(0, 10))
+    copy()
+    (logs / "app.log").unlink()
+    (logs / "other.log").touch()
+    if is_replaced:
+        append(logs / "app.log", text(10, 11))
+    copy()
+    copy()
+    [message] = caplog.messages
+    assert f"app.log was {'replaced' if is_replaced else 'deleted'}" in message and "320 bytes" in message
+
+
+def test_deletion_of_an_idle_or_rotated_file_is_not_reported(logs: Path, caplog) -> None:
+    append(logs / "app.log.1", text(0, 1))
+    append(logs / "job.log", text(1, 2))
+    mark_as_oldest(logs / "job.log")
+    batches = connectors.files(logs)(None)
+    assert len(next(batches)[0]) == 2
+    for path in logs.iterdir():
+        path.unlink()
+    assert next(batches)[0] == [] and not caplog.messages
+
+
+def test_copy_that_is_shorter_than_what_was_read(logs: Path, copy, caplog) -> None:
+    """The source reads past the end of the copy, which is then compressed."""
+    log = logs / "app.log"
+    append(log, text(0, 100))
+    copy()
+    shutil.copyfile(log, logs / "app.log.1")
+    append(log, text(100, 101))
+    assert copy() == lines(100, 101)
+    log.write_bytes(text(101, 102))
+    compress(logs / "app.log.1", logs / "app.log.1.gz")
+    assert copy() == lines(101, 102)
+    assert not [message for message in caplog.messages if "missing" in message]
+
+
+@pytest.mark.parametrize(("modified", "expected"), [(2, []), (4, [*BANNER, *lines(0, 5)])])
+def test_unseen_short_file_is_a_copy_or_a_later_log(logs: Path, copy, caplog, modified, expected) -> None:
+    start_log(logs / "app.log", 0, 1, 1)
+    copy()
+    start_log(logs / "app.log", 0, 9, 3)
+    copy()
+    start_log(logs / "app.log.1", 0, 5, modified)
+    os.truncate(logs / "app.log", 0)
+    assert copy() == expected
+    [message] = caplog.messages
+    assert "missing" in message
+
+
+def test_log_of_only_a_banner_is_not_continued_by_later_logs(logs: Path, copy) -> None:
+    log = logs / "app.log"
+    start_log(log, 0, 0, 1)
+    copy()
+    log.rename(logs / "app.log.1")
+    start_log(log, 0, 1, 2)
+    assert copy() == [*BANNER, *lines(0, 1)]
+    (logs / "app.log.1").rename(logs / ".deleted")
+    log.rename(logs / "app.log.1")
+    start_log((logs / ".deleted").rename(log), 1, 2, 3)  # the inode is reused
+    assert copy() == [*BANNER, *lines(1, 2)]
+
+
+def test_content_identifies_a_log_under_an_unrelated_name(logs: Path, copy, caplog) -> None:
+    append(logs / "app.log", text(0, 10))
+    copy()
+    append(logs / "app.log", text(10, 11))
+    compress(logs / "app.log", logs / "monday.gz")
+    assert copy() == lines(10, 11)
+    [message] = caplog.messages
+    assert "monday.gz begins with the 320 bytes" in message

@@ -1,0 +1,83 @@
+"""Compare the decoded content of files with each other, and with digests of content that was read earlier."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+from hashlib import blake2b
+from typing import BinaryIO, Final, NamedTuple
+
+from streamlog.connectors.files.file_listing import INODES, ListedFile
+from streamlog.files import Report, open_binary
+
+MARK_BYTES: Final = 256
+HEAD_BYTES: Final = 1024
+CHUNK_BYTES: Final = 1 << 20
+
+
+class Mark(NamedTuple):
+    """A position in a file's content, and the digest of the `MARK_BYTES` before it."""
+
+    position: int
+    digest: str
+
+
+def open_listed(file: ListedFile, report: Report | None = None) -> BinaryIO:
+    """Open a file's decoded content. Raise `FileNotFoundError` if another file has replaced it."""
+    content = open_binary(file.path, report)
+    try:
+        if os.stat(file.path).st_ino != file.inode % INODES:
+            raise FileNotFoundError(file.path)
+    except OSError:
+        content.close()
+        raise
+    return content
+
+
+def digest(before: bytes) -> str:
+    """Return the digest for a mark."""
+    return blake2b(before, digest_size=8).hexdigest() if before else ""
+
+
+def head_of(file: ListedFile) -> bytes:
+    """Return the first `HEAD_BYTES` of a file."""
+    with open_listed(file) as content:
+        return content.read(HEAD_BYTES)
+
+
+def digests_at(file: ListedFile, positions: Iterable[int]) -> dict[int, str]:
+    """Return the digest at each position that a file reaches, in one forward pass."""
+    found: dict[int, str] = {}
+    before, at = b"", 0
+    with open_listed(file) as content:
+        for position in sorted({*positions}):
+            if position - MARK_BYTES > at:
+                before, at = b"", position - MARK_BYTES
+                if content.seek(at) != at:
+                    break
+            chunk = content.read(position - at)
+            before, at = (before + chunk)[-MARK_BYTES:], at + len(chunk)
+            if at < position:
+                break
+            found[position] = digest(before)
+    return found
+
+
+def end_of(file: ListedFile) -> Mark:
+    """Return the mark at the end of a file."""
+    size, before = 0, b""
+    with open_listed(file) as content:
+        while chunk := content.read(CHUNK_BYTES):
+            size, before = size + len(chunk), (before + chunk[-MARK_BYTES:])[-MARK_BYTES:]
+    return Mark(size, digest(before))
+
+
+def is_prefix(file: ListedFile, other: ListedFile) -> bool:
+    """Return whether the whole content of a file is a prefix of another file."""
+    size = HEAD_BYTES
+    with open_listed(file) as content, open_listed(other) as other_content:
+        while chunk := content.read(size):
+            if other_content.read(len(chunk)) != chunk:
+                return False
+            size = min(2 * size, CHUNK_BYTES)
+    return True

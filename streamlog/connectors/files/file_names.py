@@ -1,0 +1,71 @@
+"""The names that rotation gives to files.
+
+Names never identify a log. They limit which files are compared with each other, and which files outside a
+source's paths are examined.
+
+Sources: logrotate(8) for its suffixes, `dateext`, `extension` and the temporary file of `renamecopy`.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from typing import Final
+
+COMPRESSED: Final = (".gz", ".zst", ".bz2", ".xz")
+_NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4})|\d+")
+_BOUNDARY: Final = re.compile(r"[\W_]")
+_SUFFIX: Final = re.compile(r"(?=[._-]\d[\d._T-]*$)")
+_INFIX: Final = re.compile(r"(?=(?:\.\d+|[._-]\d{4}-?\d\d[\d._T-]*)(\.[A-Za-z]\w*)$)")
+
+
+def names_before_rotation(name: str) -> list[str]:
+    """Return the names that give `name` when a number, a date or a compression suffix is added.
+
+    For app.log.1, app.log-20260105.gz, app.1.log and app-2026-01-05.log, they include app.log.
+    """
+    plain = os.path.splitext(name)[0] if name.endswith(COMPRESSED) else name
+    return [
+        *([plain] if plain != name else []),
+        *(plain[: found.start()] for found in _SUFFIX.finditer(plain)),
+        *(plain[: found.start()] + found[1] for found in _INFIX.finditer(plain)),
+    ]
+
+
+def has_rotation_suffix(path: str) -> bool:
+    """Return whether a name ends like that of a rotated file."""
+    return path.endswith(COMPRESSED) or _SUFFIX.search(os.path.basename(path)) is not None
+
+
+def stem_of(path: str) -> str:
+    """Return a file's name without its last extension."""
+    return os.path.splitext(os.path.basename(path))[0]
+
+
+def stems_in(path: str) -> list[str]:
+    """Return the stems of the files that a file may be named after."""
+    name = os.path.basename(path)
+    return [name[: end.start()] for end in _BOUNDARY.finditer(name, 1)]
+
+
+def shape_of(path: str) -> str:
+    """Return a file's name with its decimal and hexadecimal numbers masked."""
+    return _NUMBERS.sub("#", os.path.basename(path))
+
+
+def is_named_after(path: str, other: str) -> bool:
+    """Return whether a name extends another, as app.log.1, app.log.bak and app-old.log extend app.log.
+
+    Directories do not matter. Names that differ only in their numbers belong to a series of separate files.
+    """
+    return (
+        _length(path) > _length(other)
+        and stem_of(other) in stems_in(path)
+        and shape_of(path) != shape_of(other)
+    )
+
+
+def _length(path: str) -> tuple[int, int]:
+    """Order names by length, with app.log.tmp between app.log and app.log.1."""
+    name = os.path.basename(path)
+    return len(name.removesuffix(".tmp")), len(name)

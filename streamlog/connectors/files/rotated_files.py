@@ -1,0 +1,247 @@
+"""Find the rotated files of a source's logs that its paths do not match.
+
+With the paths `logs/*.log`, three kinds of file are added to a scan:
+
+* The file in which a log was last found.
+* A file with a rotated name, such as app.log.2.gz, that was written after the source began to read app.log.
+  A whole log can come and go while the source is stopped. It is expected in the log's directory, directly
+  below it, or where an earlier log was found.
+* A file that holds a missing log, under any name. This search includes the parent directory and its children.
+
+`file_identity.py` then treats these files like any others.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from streamlog.connectors.files.file_identity import Log, Logs, holds, last_mark
+from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing
+from streamlog.connectors.files.file_names import (
+    COMPRESSED,
+    names_before_rotation,
+    stem_of,
+    stems_in,
+)
+from streamlog.errors import StreamlogError
+
+TICK_NS: Final = 2 * 10**9
+"""The resolution of the coarsest file times."""
+FOLLOW_MS: Final = 3_600_000
+"""A file that was moved to an arbitrary name is followed until it has not changed for this long."""
+
+
+class _Directory(NamedTuple):
+    """The entries of a directory, except hidden ones and symbolic links."""
+
+    modified_ns: int | None
+    """None if a further change might leave the modification time as it is."""
+    inodes: dict[str, int]
+    subdirectories: list[str]
+    rotated: dict[str, list[str]]
+    """The files with rotated names, by the name that they would have had before."""
+
+
+class RotatedFiles:
+    """The search for one source. It lists a directory again only if that has changed."""
+
+    def __init__(self) -> None:
+        self._directories: dict[str, _Directory] = {}
+        self._previous: dict[str, _Directory] = {}
+        self._unrelated: set[ListedFile] = set()
+        self._now_ns = 0
+
+    def scan(
+        self, listing: Listing, logs: Logs, done: dict[str, ListedFile], now_ms: int
+    ) -> list[ListedFile]:
+        """Return the rotated files that `listing` lacks, and prepare `logs` to identify the files of both.
+
+        Args:
+            listing: The files that the source's paths match.
+            logs: The source's logs.
+            done: The files that need not be read again. Those that an earlier run has finished are added.
+            now_ms: The current time.
+        """
+        self._previous, self._directories, self._now_ns = self._directories, {}, now_ms * 10**6
+        by_name: dict[str, list[str]] = {file.path: [] for file in listing.files}
+        for number, log in logs.by_number.items():
+            if log["name"] in by_name or not os.path.lexists(log["name"]):  # else the paths now exclude it
+                by_name.setdefault(log["name"], []).append(number)
+        logs.begin_scan()
+        logs.add_files(listing.files, done)
+        origins: dict[str, tuple[str, int]] = {}
+        found: dict[str, ListedFile] = {}
+
+        def add(file: ListedFile, name: str, since: int) -> None:
+            if file.path not in found:
+                found[file.path], origins[file.path] = file, (name, since)
+                number = logs.of_file(file)
+                if number is not None and _is_finished(file, logs[number]):
+                    done[file.path] = file
+                logs.add_files([file], done)
+
+        candidates = self._with_rotated_names(listing, logs, by_name)
+        sinces = {name: _since(logs, numbers, candidates.get(name, ())) for name, numbers in by_name.items()}
+        for file in listing.files:
+            origins[file.path] = file.path, sinces[file.path]
+        missing = logs.missing()
+        for name, files in candidates.items():
+            numbers = by_name[name]
+            was_rotated = len(numbers) > 1 or any(n in missing or logs[n]["path"] != name for n in numbers)
+            for file in files:
+                if self._is_rotated(file, logs, numbers, sinces[name], was_rotated):
+                    add(file, name, sinces[name])
+        for file, number in self._of_missing_logs(listing, logs, by_name):
+            name = logs[number]["name"]
+            if "written" not in logs[number]:  # an earlier release did not record when it began
+                logs.update(number, since=min(sinces[name], file.modified_ns))
+            add(file, name, sinces[name])
+        logs.end_scan(origins)
+        return list(found.values())
+
+    def _with_rotated_names(
+        self, listing: Listing, logs: Logs, by_name: Mapping[str, list[str]]
+    ) -> dict[str, list[ListedFile]]:
+        """Return the unlisted files whose names result from rotating each of the paths in `by_name`."""
+        homes: dict[str, dict[str, str]] = {}
+        archives: dict[str, set[str]] = {}
+        for name, numbers in by_name.items():
+            home, base = os.path.split(name)
+            homes.setdefault(home, {})[base] = name
+            for number in numbers:
+                if logs[number]["path"] != name:
+                    archives.setdefault(home, set()).add(os.path.dirname(logs[number]["path"]))
+        found: dict[str, list[ListedFile]] = {}
+        for home, names in homes.items():
+            for path in sorted({home, *self._list(home).subdirectories, *archives.get(home, ())}):
+                directory = self._list(path)
+                for base in directory.rotated.keys() & names.keys():
+                    if path == home or base not in directory.inodes:  # else they belong to that other log
+                        paths = (other for other in directory.rotated[base] if other not in listing)
+                        found.setdefault(names[base], []).extend(filter(None, map(listing.other_file, paths)))
+        return found
+
+    def _is_rotated(
+        self, file: ListedFile, logs: Logs, numbers: list[str], since: int, was_rotated: bool
+    ) -> bool:
+        """Return whether a file with a rotated name comes from a path that the source has been reading."""
+        own = logs.of_file(file)
+        if own is not None and logs[own]["path"] == file.path:
+            return True
+        if not numbers or file.modified_ns < since:
+            return False
+        if was_rotated or file in self._unrelated:
+            return was_rotated
+        with suppress(OSError, StreamlogError):  # a truncation is invisible if the same first lines follow it
+            if holds(file, logs[numbers[0]]):
+                return True
+            self._unrelated = {other for other in self._unrelated if other.path != file.path} | {file}
+        return False
+
+    def _of_missing_logs(
+        self, listing: Listing, logs: Logs, by_name: Mapping[str, list[str]]
+    ) -> Iterator[tuple[ListedFile, str]]:
+        """Yield unlisted files together with the missing logs that they hold."""
+        by_home: dict[str, list[str]] = {}
+        for number in sorted(logs.missing(), key=int):
+            log = logs[number]
+            if log["name"] not in by_name:
+                continue
+            file = listing.other_file(log["path"])
+            if file is None or file.inode != log["inode"]:
+                by_home.setdefault(os.path.dirname(log["name"]), []).append(number)
+            elif not _is_finished(file, log) or self._now_ns // 10**6 - log["finished"][2] < FOLLOW_MS:
+                yield file, number
+        for home, numbers in by_home.items():
+            parent = os.path.normpath(os.path.join(home, os.pardir))
+            siblings = (path for path in self._list(parent).subdirectories if not _is_same(path, home))
+            for path in [home, *self._list(home).subdirectories, parent, *siblings]:
+                missing = logs.missing().intersection(numbers)
+                if missing:
+                    yield from self._search(path, path == home, missing, listing, logs)
+
+    def _search(
+        self, path: str, is_home: bool, numbers: set[str], listing: Listing, logs: Logs
+    ) -> Iterator[tuple[ListedFile, str]]:
+        """Yield the files of one directory that hold the given logs."""
+        inodes = self._list(path).inodes
+        by_inode = {logs[number]["inode"] % INODES: number for number in numbers}
+        by_stem: dict[str, list[str]] = {}
+        for number in sorted(numbers, key=int):
+            if is_home or os.path.basename(logs[number]["name"]) not in inodes:
+                by_stem.setdefault(stem_of(logs[number]["name"]), []).append(number)
+        for name, inode in inodes.items():
+            related = [number for stem in stems_in(name) for number in by_stem.get(stem, ())]
+            if is_home and name.endswith(COMPRESSED):
+                related = sorted(numbers, key=int)
+            if inode in by_inode:
+                related.insert(0, by_inode[inode])
+            file = listing.other_file(os.path.join(path, name)) if related else None
+            for number in related:
+                if file is not None and _may_hold(file, logs, number):
+                    yield file, number
+
+    def _list(self, path: str) -> _Directory:
+        if path not in self._directories:
+            try:
+                modified_ns = os.stat(path or os.curdir).st_mtime_ns
+                directory = self._previous.get(path)
+                if directory is None or directory.modified_ns != modified_ns:
+                    directory = _read(path, modified_ns if self._now_ns - modified_ns > TICK_NS else None)
+            except OSError:
+                directory = _Directory(None, {}, [], {})
+            self._directories[path] = directory
+        return self._directories[path]
+
+
+def _read(path: str, modified_ns: int | None) -> _Directory:
+    directory = _Directory(modified_ns, {}, [], {})
+    with os.scandir(path or os.curdir) as entries:
+        for entry in sorted(entries, key=lambda entry: entry.name):
+            if entry.name[0] == ".":
+                continue
+            if entry.is_dir(follow_symlinks=False):
+                directory.subdirectories.append(os.path.join(path, entry.name))
+            elif entry.is_file(follow_symlinks=False):
+                directory.inodes[entry.name] = entry.inode()
+                for name in names_before_rotation(entry.name):
+                    directory.rotated.setdefault(name, []).append(os.path.join(path, entry.name))
+    return directory
+
+
+def _is_finished(file: ListedFile, log: Log) -> bool:
+    return bool(log["path"] == file.path and log.get("finished", [])[:2] == [file.modified_ns, file.size])
+
+
+def _is_same(path: str, other: str) -> bool:
+    return os.path.abspath(path) == os.path.abspath(other)
+
+
+def _since(logs: Logs, numbers: list[str], files: Iterable[ListedFile]) -> int:
+    """Return the time from which a path's rotated files are read. Those that exist at first are left out."""
+    known = [logs[number]["since"] for number in numbers if "since" in logs[number]]
+    if known:
+        return int(min(known))
+    since = max((file.modified_ns + 1 for file in files), default=0)
+    for number in numbers:
+        logs.update(number, since=since)
+    return since
+
+
+def _may_hold(file: ListedFile, logs: Logs, number: str) -> bool:
+    """Return whether an unlisted file holds a missing log."""
+    log = logs[number]
+    is_named = stem_of(log["name"]) in stems_in(file.path)
+    if logs.of_file(file) not in (None, number) or file.modified_ns < log.get("written", [0])[0] - TICK_NS:
+        return False
+    if not last_mark(log).position:  # there is no content to compare, and inodes are reused
+        return is_named and file.inode == log["inode"]
+    if file.inode != log["inode"] and not is_named and not file.path.endswith(COMPRESSED):
+        return False
+    try:
+        return logs.may_hold(file, number)
+    except (OSError, StreamlogError):
+        return False
