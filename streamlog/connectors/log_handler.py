@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.internals import before_closing, is_shared, runtime_of
+from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.connectors.running.connector import TOPICS_READ
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Service
@@ -86,8 +87,7 @@ class LogHandler(logging.Handler):
         self._service = Service(runtime, "streamlog-log-handler", self._step)
         self._unregister = before_closing(cluster, self._close)
         self._process = os.getpid()
-        if (util := sys.modules.get("multiprocessing.util")) is not None and util.process.parent_process():
-            util.Finalize(None, self.flush, exitpriority=1)  # its workers skip the `atexit` hooks
+        worker_exit.queues.add(self)
 
     def _is_usable(self) -> bool:
         """Return whether this process can send. The caller holds the handler's lock."""

@@ -27,9 +27,10 @@ def id_of_group(group: str) -> int:
         ) from None
 
 
-def is_for_group(directory: str) -> bool:
-    """Return whether the members of a cluster directory's group may use it."""
-    return _group_of(directory) is not None
+def is_for_group(directory: str, group: str | None = None) -> bool:
+    """Return whether the members of a group, by default the cluster directory's own, may use the directory."""
+    group_id = _group_of(directory)
+    return group_id is not None and (group is None or id_of_group(group) == group_id)
 
 
 def share_with_group(directory: str, group_id: int, folders: Iterable[str]) -> None:
@@ -55,7 +56,7 @@ def give_away(directory: str) -> None:
     if user_id != 0 and group_id is None:
         return
     with suppress(OSError):  # the directory may be read-only or gone, and a container may lack the capability
-        wanted = os.stat(directory)
+        wanted = _owning_entry(directory)
         is_given = user_id == 0 != wanted.st_uid
         owners = (0, wanted.st_uid) if is_given else (user_id,)
         for _, folders, files, parent in os.fwalk(directory) if is_given or group_id is not None else ():
@@ -70,6 +71,15 @@ def give_away(directory: str) -> None:
                         os.chown(name, wanted.st_uid, wanted.st_gid, dir_fd=parent, follow_symlinks=False)
                     if group_id is not None and not stat.S_ISLNK(found.st_mode):
                         _open_to_group(name, found, group_id, parent)
+
+
+def _owning_entry(directory: str) -> os.stat_result:
+    """Return the entry whose user owns the cluster. On a volume that root lends to a group, that is FORMAT."""
+    found = os.stat(directory)
+    if found.st_uid == 0 and found.st_mode & (stat.S_IWGRP | stat.S_IWOTH) == stat.S_IWGRP:
+        with suppress(FileNotFoundError):
+            return os.lstat(os.path.join(directory, FORMAT_FILE))
+    return found
 
 
 def _group_of(directory: str) -> int | None:

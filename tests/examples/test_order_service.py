@@ -165,3 +165,33 @@ def test_totals_and_invoices_are_right_although_workers_are_killed(server, tmp_p
         for order_id, order in orders.items()
         if order_id not in declined
     }
+
+
+BATCHING_APPLICATION = """
+import os, streamlog
+producer = streamlog.open(os.environ["SHOP_DATA"], shared=True).producer(linger_ms=100_000)
+
+def app(environ, start):
+    producer.send("t", b"x")
+    start("200 OK", [("Content-Length", "2")])
+    return [b"{}"]
+"""
+
+
+@pytest.mark.systems
+def test_uwsgi_with_gevent_sends_batched_records_at_shutdown(tmp_path):
+    (tmp_path / "batching.py").write_text(BATCHING_APPLICATION)
+    options = (
+        "--master --die-on-term --enable-threads --py-call-uwsgi-fork-hooks --gevent 10 --gevent-monkey-patch"
+    )
+    with (
+        socket.create_server(("127.0.0.1", 0)) as listening,
+        streamlog.open(tmp_path / "data", shared=True) as cluster,
+    ):
+        topic = cluster.create_topic("t")
+        command = f"uwsgi {options} --module batching:app --http-socket fd://{listening.fileno()}"
+        with running(tmp_path, command, pass_fds=[listening.fileno()]) as server:
+            assert request(listening.getsockname()[1], "GET", "/") == (200, {})
+            server.terminate()
+            server.wait(SECONDS)
+        assert len(topic[0].read()) == 1

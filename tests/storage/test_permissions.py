@@ -91,3 +91,24 @@ def test_root_gives_a_group_the_files_of_the_owner(tmp_path):
     streamlog.open(path, unix_group=str(GROUP)).close()
     assert modes(path) == {0o060, 0o070}
     assert {(entry.stat().st_uid, entry.stat().st_gid) for entry in path.rglob("*")} == {(1001, GROUP)}
+
+
+def test_process_without_the_option_can_own_the_directory_of_a_group(tmp_path):
+    group = str(os.getgid())
+    streamlog.open(tmp_path, unix_group=group).close()
+    with streamlog.open(tmp_path, shared=True):
+        streamlog.open(tmp_path, shared=True, unix_group=group).close()
+        with pytest.raises(ConfigError, match="unix_group"):
+            streamlog.open(tmp_path, shared=True, unix_group=str(os.getgid() + 1))
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can change another user's files")
+def test_root_gives_its_files_on_a_volume_to_the_creator_of_the_cluster(tmp_path):
+    streamlog.open(tmp_path).close()
+    for entry in tmp_path.rglob("*"):
+        os.chown(entry, 1001, GROUP)
+    os.chown(tmp_path, 0, GROUP)
+    os.chmod(tmp_path, 0o2775)
+    with streamlog.open(tmp_path, shared=True) as cluster:
+        cluster.state_store("s")
+        assert {entry.stat().st_uid for entry in tmp_path.rglob("*")} == {1001}

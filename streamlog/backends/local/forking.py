@@ -13,15 +13,15 @@ A fork in C has no pause, so its child gets that error unless the threads were i
 from __future__ import annotations
 
 import os
-import sys
 import weakref
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from streamlog.client.cluster.internals import renew_after_fork
 from streamlog.client.cluster.registry import OpenCluster, registry
+from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.errors import ClosedError
-from streamlog.runtime import ThreadedRuntime, TurnLock, call_all, forks, new_process_lock
+from streamlog.runtime import ThreadedRuntime, TurnLock, forks, new_process_lock
 from streamlog.runtime.clock import SystemClock, give_way
 from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
@@ -48,39 +48,6 @@ def watch(opened: OpenCluster) -> None:
     if isinstance(opened.backend.runtime, ThreadedRuntime):
         with _forking:
             _watched.add(opened)
-            _worker_exit.register()
-
-
-class _WorkerExit:
-    """Flushes producers when a `multiprocessing` worker ends, because it skips the `atexit` hooks.
-
-    It does not close them, since the worker's threads may still be running.
-    """
-
-    _finalizer: Any = None
-
-    def register(self) -> None:
-        util: Any = sys.modules.get("multiprocessing.util")
-        if not _watched or not hasattr(util, "Finalize"):
-            return
-        if self._finalizer is None:
-            util.register_after_fork(self, _WorkerExit.register)  # a starting worker drops all finalizers
-        if self._finalizer is None or not self._finalizer.still_active():
-            self._finalizer = util.Finalize(None, self._flush, exitpriority=0)
-
-    def _flush(self) -> None:
-        clusters = [cluster for opened in list(_watched) for cluster in list(opened.handles)]
-        call_all(
-            [
-                producer.flush
-                for cluster in clusters
-                for producer in list(cluster._producers)
-                if producer.pending_records
-            ]
-        )
-
-
-_worker_exit: Final = _WorkerExit()
 
 
 def _directories() -> list[SharedDirectory]:
@@ -170,7 +137,8 @@ def _in_child() -> None:
         for cluster in list(opened.handles):
             for producers in renew_after_fork(cluster):
                 InheritedProducer(cluster, producers)
-    _worker_exit.register()
+    if _watched:
+        worker_exit.register()
 
 
 class InheritedProducer:

@@ -13,6 +13,7 @@ from streamlog.backends.local.clients import LocalClients
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
+from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.config import ClusterConfig
 from streamlog.errors import ConfigError, StorageError
@@ -336,6 +337,7 @@ def close_all_at_exit() -> None:
     """
     atexit.unregister(close_all)
     atexit.register(close_all)
+    worker_exit.register()
 
 
 def close_all() -> None:

@@ -10,6 +10,7 @@ from streamlog.cluster.sharing.frames import Terms
 from streamlog.config import ClusterConfig
 from streamlog.errors import ConfigError, UnsupportedVersionError
 from streamlog.errors.wording import plural
+from streamlog.storage.permissions import is_for_group
 from streamlog.version import VERSION
 
 
@@ -61,7 +62,8 @@ def check_terms(location: str, pid: int | None, wanted: Terms, present: Terms) -
     names = wanted.options if wanted.adopts else new.__struct_fields__
     pairs = [(name, getattr(new, name, None), getattr(old, name, None)) for name in names]
     for option, value, effective in [("sync", wanted.sync or present.sync, present.sync), *pairs]:
-        if value != effective:
+        # The directory remembers its group, so a process can have opened it without that option.
+        if value != effective and not (option == "unix_group" and is_for_group(location, value)):
             raise ConfigError(
                 f"{location} is already open in process {pid} with a different value for {option}: "
                 f"{effective!r:.100}, not {value!r:.100}; all processes must open it with the same options",

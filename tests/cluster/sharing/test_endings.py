@@ -6,12 +6,13 @@ import shutil
 
 import pytest
 
+import streamlog
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_for_command
 from streamlog.errors import NotAStreamlogDirectoryError
 
 WORKERS = """
-import multiprocessing, warnings
+import multiprocessing, threading, warnings
 warnings.simplefilter("ignore", DeprecationWarning)
 inherited = cluster.producer(linger_ms=600_000)
 
@@ -23,8 +24,22 @@ def with_own_opening():
     producer = streamlog.open(sys.argv[1], shared=True, sync="off").producer(linger_ms=600_000)
     producer.send("t", b"own")
 
+def in_thread_that_outlives_the_target():
+    def send():
+        if sys.version_info < (3, 12):  # later versions may run the worker's hooks after its threads
+            threading.main_thread().join()
+        inherited.send("t", b"thread")
+    threading.Thread(target=send).start()
+
+def with_exclusive_cluster():
+    global producer
+    own = streamlog.open(sys.argv[1] + "/../exclusive", sync="off")
+    own.create_topic("t")
+    producer = own.producer(linger_ms=600_000)
+    producer.send("t", b"exclusive")
+
 result = []
-for target in (with_inherited_producer, with_own_opening):
+for target in (with_inherited_producer, with_own_opening, in_thread_that_outlives_the_target, with_exclusive_cluster):
     worker = multiprocessing.get_context("fork").Process(target=target)
     worker.start()
     worker.join()
@@ -59,5 +74,7 @@ def test_command_regains_its_durability_but_keeps_the_options_of_a_program(direc
 def test_multiprocessing_worker_sends_its_batched_records_when_it_ends(directory):
     parent, guest = directory.remote(), directory.guest()
     guest.create_topic("t")
-    assert parent.run(WORKERS) == [0, 0]
-    assert directory.values(guest) == [b"inherited", b"own"]
+    assert parent.run(WORKERS) == [0, 0, 0, 0]
+    assert directory.values(guest) == [b"inherited", b"own", b"thread"]
+    with streamlog.open(f"{directory.path}/../exclusive") as exclusive:
+        assert directory.values(exclusive) == [b"exclusive"]
