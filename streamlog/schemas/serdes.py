@@ -12,6 +12,7 @@ from streamlog.schemas.arguments import Candidate
 from streamlog.schemas.decoding import mismatch
 from streamlog.schemas.models import Decode, Model, model_of
 from streamlog.schemas.registry import Registry, prefix_of
+from streamlog.values.shapes import ANY, TypeShape
 
 if TYPE_CHECKING:
     from streamlog.client.schema_registry import RegisteredSchema
@@ -33,6 +34,8 @@ class Bound:
         self._reading: dict[bytes, tuple[Decode, int, RegisteredSchema]] = {}
         """For each frame including its message indexes: the decoder, the frame's size and the schema."""
         self._adopted: set[int] = set()
+        self.shape: TypeShape = ANY
+        """The type that it writes, once it is prepared."""
 
     # -- writing -----------------------------------------------------------------------------------------
 
@@ -45,6 +48,7 @@ class Bound:
         else:
             writer = self._model.writer(self._registry, self.subject, self._register)
             encode = self._model.encoder(writer.codec)
+        self.shape = writer.codec.shape
         self._writing = prefix_of(writer, self._uses_header), encode
 
     def _register(self, subject: str, candidate: Candidate) -> RegisteredSchema:

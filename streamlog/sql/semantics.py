@@ -9,6 +9,7 @@ Version   Changes
           Quotients and some functions have other types or spellings; see `functions.first_version`.
 3         DATE + INTERVAL is a DATE or a TIMESTAMP instead of ANY.
           JSON values that a query does not change keep their bytes.
+          Keys from undeclared dates, times and decimals have no quotes.
 4         Columns whose names differ only in case are distinct, and TIMESTAMPDIFF counts complete units.
 5         All sums of floating-point numbers over a table are exact, and DISTINCT keeps NULL in every query.
 """

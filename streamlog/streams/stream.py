@@ -204,6 +204,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         """
 
         def change(rows: RowBatch, results: list[Any]) -> RowBatch:
+            if with_key and stream.key_format.base.is_compared:
+                self.key_format.check_copies(rows, results)
             rows = rows.with_keys(written_keys(results))
             if rows.headers and uses_registry(self.key_format):
                 from streamlog.schemas.frames import KEY_HEADER, without_header

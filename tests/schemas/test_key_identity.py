@@ -1,11 +1,14 @@
 """Streams and Arrow compare keys by their values, or refuse keys that cannot be compared."""
 
+import json
+from datetime import date, datetime, time, timezone
+from decimal import Decimal
 from uuid import UUID
 
 import pytest
 
 from streamlog import Streams, col, serde
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, SqlError
 from tests.schemas.samples import ID, record
 
 NUMBERS = [7, 55, 12345678, 2**63 - 1]
@@ -100,3 +103,134 @@ def test_key_with_two_schema_ids_is_refused_with_a_remedy_that_works(cluster, tw
 
 def test_arrow_has_one_latest_row_for_a_key_with_two_schema_ids(cluster, two_versions):
     assert cluster.topic("accounts").to_arrow(latest=True)["balance"].to_pylist() == [1]
+
+
+def test_copies_of_keys_with_different_fields_need_one_schema(cluster):
+    new = record(ID, {"name": "region", "type": "string", "default": "eu"})
+    write(cluster, "accounts", serde.avro(record(ID)), [({"id": 7}, 1)])
+    write(cluster, "accounts", serde.avro(new), [({"id": 7, "region": "eu"}, 2)])
+
+    def counts(name, format):
+        app = Streams(cluster, name)
+        accounts = app.stream("accounts", key=format, value="json")
+        accounts.rekey(lambda key, _: key, "json", with_key=True).group_by_key().count("n")
+        app.run(stop_at_end=True)
+        return list(app.store("n").values())
+
+    with pytest.raises(ConfigError, match="with the latest key schema"):
+        counts("refused", "schema")
+    assert counts("resolved", serde.avro(new)) == [2]
+
+
+TYPED_KEYS = {
+    "string": ("string", ["", "a", "7"]),
+    "bytes": ("bytes", [b"", b"text", b"\xff\x01"]),
+    "double": ("double", [1.0, 2.5]),
+    "date": ({"type": "int", "logicalType": "date"}, [date(1, 1, 1), date(2026, 1, 2)]),
+    "time": ({"type": "long", "logicalType": "time-micros"}, [time(0), time(1, 2, 3, 4)]),
+    "timestamp": (
+        {"type": "long", "logicalType": "timestamp-millis"},
+        [datetime(2026, 1, 2, 3, 4, 5, 1000 * ms, timezone.utc) for ms in (0, 5)],
+    ),
+    "decimal": (
+        {"type": "bytes", "logicalType": "decimal", "precision": 9, "scale": 2},
+        [Decimal("1.00"), Decimal("-7.25")],
+    ),
+}
+
+
+@pytest.fixture(params=TYPED_KEYS)
+def typed_keys(request, cluster):
+    """Write customers with keys of one Avro type, and orders that refer to them. Return the format and the keys."""
+    type, keys = TYPED_KEYS[request.param]
+    format = serde.avro(json.dumps(type))
+    write(cluster, "customers", format, [(key, {"name": number}) for number, key in enumerate(keys)])
+    cluster.create_topic("orders", partitions=3)
+    with cluster.producer(
+        value_serializer=serde.avro(record({"name": "customer", "type": type}))
+    ) as producer:
+        for number, key in enumerate(keys):
+            producer.send("orders", {"customer": key}, key=str(number), timestamp=2_000)
+    return format, keys
+
+
+def test_computed_keys_regain_the_type_of_a_schema(cluster, typed_keys):
+    format, keys = typed_keys
+    app, by_key, by_field = Streams(cluster, "shop"), [], []
+    write(cluster, "copies", format, [(key, {"name": number}) for number, key in enumerate(keys)])
+    orders = app.stream("orders", value="schema")
+    customers, copies = (
+        app.table("customers", key=format, value="json"),
+        app.global_table("copies", key=format, value="json"),
+    )
+    orders.rekey(col.customer).join(customers, lambda _, found: found["name"]).peek(by_key.append)
+    orders.join(copies, lambda _, found: found["name"], key=col.customer).peek(by_field.append)
+    cluster.create_topic("rekeyed", partitions=2)
+    orders.rekey(col.customer).to("rekeyed", key=format)
+    app.run(stop_at_end=True)
+    assert sorted(by_key) == sorted(by_field) == list(range(len(keys)))
+    with cluster.consumer("rekeyed", key_deserializer="schema", stop_at_end=True) as consumer:
+        assert sorted(record.key for record in consumer) == sorted(keys)
+
+
+@pytest.mark.parametrize(
+    ("kind", "query"),
+    [
+        ("TABLE", "SELECT customer, COUNT(*) AS n FROM orders GROUP BY customer HAVING customer IS NOT NULL"),
+        (
+            "STREAM",
+            "SELECT name FROM orders JOIN customers WITHIN 1 HOUR ON orders.customer = customers.rowkey",
+        ),
+    ],
+)
+def test_persistent_query_keeps_the_keys_of_an_undeclared_topic(cluster, typed_keys, kind, query):
+    expected = sorted(map(tuple, cluster.sql(query)))
+    cluster.sql(f"CREATE {kind} result AS {query}")
+    rows = cluster.sql(f"SELECT {'*' if kind == 'TABLE' else 'name'} FROM result")
+    assert (sorted(map(tuple, rows)), rows.warnings, len(expected)) == (expected, (), len(typed_keys[1]))
+
+
+def test_sql_reads_the_dates_that_streams_has_grouped_by(cluster):
+    write(cluster, "orders", "str", [("o", {"day": day}) for day in (1, 2, 2)])
+    app = Streams(cluster, "shop")
+    days = app.stream("orders", value="json").group_by(lambda order: date(2026, 1, order["day"]))
+    days.count("n").map(lambda count: {"n": count}).to("daily")
+    app.run(stop_at_end=True)
+    cluster.sql("CREATE TABLE daily (day DATE PRIMARY KEY, n BIGINT)")
+    assert sorted(map(tuple, cluster.sql("SELECT * FROM daily"))) == [
+        (date(2026, 1, day), day) for day in (1, 2)
+    ]
+
+
+def test_delimited_keys_tell_an_empty_string_from_null(cluster):
+    cluster.sql("CREATE STREAM s (a STRING, b STRING) WITH (partitions=2)")
+    rows = [("", 'x,"y"'), (None, 'x,"y"'), ('x,"y"', ""), ('x,"y"', None)]
+    for row in rows:
+        cluster.sql("INSERT INTO s VALUES (?, ?)", row)
+    options = "WITH (key_format='DELIMITED', semantics='standard')"
+    cluster.sql(f"CREATE TABLE t {options} AS SELECT a, b, COUNT(*) AS n FROM s GROUP BY a, b")
+    assert set(map(tuple, cluster.sql("SELECT a, b FROM t"))) == set(rows)
+
+
+def test_nans_are_one_group(cluster):
+    cluster.create_topic("t", partitions=2)
+    with cluster.producer(value_serializer=serde.avro(record({"name": "x", "type": "double"}))) as producer:
+        for number in range(4):
+            producer.send("t", {"x": float("nan")}, partition=number % 2)
+    assert [tuple(row) for row in cluster.sql("SELECT COUNT(*), COUNT(DISTINCT x) FROM t GROUP BY x")] == [
+        (4, 1)
+    ]
+    assert len(list(cluster.sql("SELECT DISTINCT x FROM t"))) == 1
+
+
+def test_persistent_join_of_nested_types_that_differ_is_refused(cluster):
+    cluster.sql("CREATE TABLE r (id STRUCT<a DOUBLE> PRIMARY KEY, m INT) WITH (partitions=2)")
+    cluster.sql("CREATE STREAM l (x STRUCT<a INT>) WITH (partitions=2)")
+    with pytest.raises(SqlError, match="CAST one of them"):
+        cluster.sql("CREATE STREAM j AS SELECT m FROM l JOIN r ON l.x = r.id")
+
+
+def test_arrow_warns_if_it_rounds_an_integer(cluster):
+    write(cluster, "t", "str", [("k", {"ids": [number]}) for number in (2**53 + 1, 2**63 + 1)])
+    with pytest.warns(UserWarning, match="rounds the integer"):
+        cluster.topic("t").to_arrow()

@@ -14,6 +14,8 @@ Invariants:
 
 from __future__ import annotations
 
+import json
+import warnings
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -79,7 +81,7 @@ class TopicView:
         self._value, self._key = value, key
         self._make_consumer = make_consumer
         self._latest, self._partitions = latest, count
-        self._csv = CsvColumns(self._arrow)
+        self._csv, self._has_rounded = CsvColumns(self._arrow), False
         self._registered: Any = None
         if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
             self._registered = import_module("streamlog.schemas.arrow").RegisteredColumns(
@@ -274,7 +276,37 @@ class TopicView:
         as_text = self._without_times(column.type)
         if as_text != column.type:
             return self._parsed(values, self._arrow.schema([("value", as_text)]))
+        if not self._has_rounded and any(map(self._has_large_doubles, column.chunks)):
+            self._warn_of_rounding(documents, column.to_pylist())
         return column
+
+    def _has_large_doubles(self, array: Any) -> bool:
+        types = self._arrow.types
+        if types.is_struct(array.type):
+            return any(map(self._has_large_doubles, array.flatten()))
+        if types.is_list(array.type):
+            return self._has_large_doubles(array.flatten())
+        if not types.is_floating(array.type):
+            return False
+        limits = import_module("pyarrow.compute").min_max(array).as_py().values()
+        return any(limit is not None and abs(limit) >= 2**53 for limit in limits)
+
+    def _warn_of_rounding(self, documents: list[bytes], parsed: list[Any]) -> None:
+        """Warn if an integer has changed, which happens in a column that also has fractions or exceeds int64."""
+        pairs = list(zip(map(json.loads, documents), parsed, strict=True))
+        while pairs and not self._has_rounded:
+            given, found = pairs.pop()
+            if isinstance(given, dict):
+                pairs += [(item, found[name]) for name, item in given.items()]
+            elif isinstance(given, list):
+                pairs += zip(given, found, strict=True)
+            elif isinstance(given, int) and given != found:
+                self._has_rounded = True
+                warnings.warn(
+                    f"Arrow rounds the integer {given} to {found:.0f}, because its column needs the type double; "
+                    'to keep all digits, use cluster.sql(...).arrow(), or pass value="str"',
+                    stacklevel=2,
+                )
 
     def _without_times(self, kind: Any) -> Any:
         arrow = self._arrow

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.vectors import is_known_uniform
-from streamlog.sql.functions.identity import are_several, kinds_of, written_out
+from streamlog.sql.functions.identity import are_several, kinds_of, with_one_nan, written_out
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import Column, SqlValue
 
@@ -91,10 +91,11 @@ class GroupKeys:
         return list(zip(*found, strict=True)) if found else [()] * count
 
     def _column(self, number: int, column: Column) -> Column:
-        kinds = kinds_of(representatives(column))
+        some = representatives(column)
+        kinds = kinds_of(some)
         self._kinds[number] |= kinds
         if not self._is_written_out[number] and kinds.isdisjoint((list, dict)):
-            return column
+            return with_one_nan(column) if int in kinds and float in map(type, some) else column
         written = written_out(column)
         self._values[number].update(zip(written, column, strict=True))
         return written

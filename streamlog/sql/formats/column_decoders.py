@@ -40,6 +40,7 @@ from streamlog.sql.functions.types import (
     loses_values,
 )
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.values.keys import unquoted
 from streamlog.values.numbers import DECODER
 
 Report = Callable[[str, Sequence[int], Column], None]
@@ -118,6 +119,8 @@ def plain(column: Sequence[bytes | None], type: SqlType, is_binary: bool = False
     """
     if type.name == "BYTES":
         return column
+    if type.name in (*TEMPORAL, "DECIMAL"):  # Streams writes computed keys of these types in quotes.
+        column = [value and unquoted(value) for value in column]
     if type.name not in NUMBERS:
         return from_cells(strings(column), type)
     if not is_binary:

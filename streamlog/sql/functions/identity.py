@@ -11,7 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from decimal import Decimal
-from typing import Any, Final
+from math import nan
+from operator import ne
+from typing import Any, Final, TypeVar
 
 import msgspec
 
@@ -22,6 +24,7 @@ WHOLE_MAX: Final = 1 << 63
 """Floats of this magnitude or more keep their exponent notation instead of becoming integers."""
 _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
 _NUMBERS: Final = frozenset({int, float, Decimal})
+ColumnT = TypeVar("ColumnT", bound=Column)
 
 
 def kinds_of(column: Iterable[SqlValue]) -> set[type]:
@@ -65,7 +68,14 @@ def written_out(column: Column) -> list[bytes | None]:
 def comparable(values: list[SqlValue]) -> list[Any]:
     """Return a hashable key for each value that is equal for equal values. It can be `values` itself."""
     kinds = kinds_of(values)
-    return written_out(values) if are_several(kinds) or not kinds.isdisjoint((list, dict)) else values
+    if are_several(kinds) or not kinds.isdisjoint((list, dict)):
+        return written_out(values)
+    return with_one_nan(values) if int in kinds else values
+
+
+def with_one_nan(column: ColumnT) -> ColumnT | list[SqlValue]:
+    """Make all NaNs one object, which a dict or set then takes for one key."""
+    return [value if value == value else nan for value in column] if any(map(ne, column, column)) else column
 
 
 def unique(values: list[SqlValue]) -> list[SqlValue]:

@@ -431,7 +431,7 @@ def _to_struct(value: SqlValue, to: SqlType) -> dict[str, SqlValue]:
     if not to.fields:
         return dict(value)
     by_name = {str(name).upper(): item for name, item in value.items()}
-    return {name: cast(by_name.get(name.upper()), type) for name, type in to.fields}
+    return {name: cast(value.get(name, by_name.get(name.upper())), type) for name, type in to.fields}
 
 
 _CASTS: Final[dict[str, Callable[[Any, SqlType], Any]]] = {

@@ -83,6 +83,8 @@ class Format:
 
     def __init__(self, name: str, codec: serde.Serde[Value]) -> None:
         self.name = name
+        self.base: Format = self
+        """The format that the application gave, if this one reads computed keys in its place."""
         self.is_binary |= name in ("int64", "msgpack")
         self.decode_one: Callable[[bytes], Value] = codec.deserialize
         self.encode_one: Callable[[Value], bytes | None] = codec.serialize
@@ -109,9 +111,12 @@ class Format:
     def check_keys(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
         """Raise ConfigError if the bytes of input keys do not show whether the keys are equal."""
 
+    def check_copies(self, rows: RowBatch, computed: list[Value]) -> None:
+        """Raise ConfigError if computed keys are copies of these rows' keys, and equal keys decode differently."""
+
     def compare(self) -> None:
         """Note that a step groups or joins by keys of this format."""
-        getattr(self, "base", self).is_compared = True
+        self.base.is_compared = True
 
     def key_encoder(self) -> Callable[[Value], bytes | None]:
         """Return the function that encodes a key as the keys of this format's topic are."""
@@ -264,7 +269,12 @@ def key_converter(read: Format, encode: Callable[[Value], bytes | None]) -> Call
     """Return a function that converts keys. Computed keys are text, in which other values appear as JSON."""
 
     def convert(key: bytes) -> bytes | None:
-        value = read.decode_one(key)
+        try:
+            value = read.decode_one(key)
+        except (UnicodeDecodeError, DeserializationError):
+            if read.is_binary or read.is_typed:
+                raise
+            return encode(key)  # a step has computed bytes
         try:
             return encode(value)
         except (SerializationError, TypeError):
@@ -429,7 +439,7 @@ def exact_format(base: Format, declared: object, can_encode: bool) -> Format:
 def uses_registry(given: object) -> bool:
     """Return whether a format, or the argument that selects one, needs the schema registry."""
     if isinstance(given, Format):
-        return hasattr(getattr(given, "base", given), "serde")
+        return hasattr(given.base, "serde")
     return isinstance(given, serde.SchemaSerde) or (isinstance(given, str) and given == "schema")
 
 

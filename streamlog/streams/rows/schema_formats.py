@@ -8,6 +8,7 @@ Values that the application itself encodes for state or repartitioning use the s
 from __future__ import annotations
 
 from collections.abc import Sequence
+from copy import deepcopy
 from functools import cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -20,7 +21,7 @@ from streamlog.schemas.registry import prefix_of, registry_of
 from streamlog.schemas.serdes import Bound
 from streamlog.streams.rows.formats import Bytes, Format, exact_format
 from streamlog.streams.rows.typedefs import Value
-from streamlog.values.shapes import Misfit, may_be_versions
+from streamlog.values.shapes import Misfit, TypeShape, from_json, may_be_versions
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -102,25 +103,40 @@ class SchemaFormat(Format):
         return self._header_frame
 
     def key_encoder(self) -> Callable[[Value], bytes | None]:
+        prefix, writer = self._key_writer()
+        return _restoring(partial(_encoded_key, prefix, writer), lambda: writer.codec.shape)
+
+    def _key_writer(self) -> tuple[bytes, Writer]:
+        """Return the frame and the schema with which the keys of `topic` are written."""
         registry, (keys, headers) = registry_of(self._cluster()), self._first_records()
         for writer, (row, *_), _ in registry.decoder.column(keys, headers, is_key=True).groups:
             framed = frames.with_header_frame(keys[row] or b"", headers[row], frames.KEY_HEADER)
-            prefix = framed[: registry.decoder.writer(framed)[1]] if framed == keys[row] else b""
-            return partial(_encoded_key, prefix, writer)
+            return framed[: registry.decoder.writer(framed)[1]] if framed == keys[row] else b"", writer
         latest = registry.latest(f"{self.topic}-key")
         if latest is None:
             raise SerializationError(f"the keys of {self.topic!r} have no schema yet")
-        return partial(_encoded_key, prefix_of(writer := registry.writer(latest), False), writer)
+        return prefix_of(writer := registry.writer(latest), False), writer
+
+    def output_key_encoder(self, topic: str) -> Callable[[Value], bytes | None]:
+        """Return the function that encodes the keys of an output topic."""
+        return _restoring(self.bound(topic).serialize, lambda: self.bound(topic).shape)
 
     def check_keys(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
         """Raise ConfigError if equal keys of `topic` can have different bytes, and a step compares them."""
-        if not self.is_compared:
-            return
+        if self.is_compared:
+            self._check_versions(keys, headers, by_bytes=True)
+
+    def check_copies(self, rows: RowBatch, computed: list[Value]) -> None:
+        may_differ = self.serde.model is None and computed and computed[0] is not None
+        if may_differ and computed[:1] == self.decode(self.decodable(rows)[:1]):
+            self._check_versions(rows.keys, rows.headers, by_bytes=False)
+
+    def _check_versions(self, keys: Bytes, headers: Sequence[Headers] | None, by_bytes: bool) -> None:
         registry = registry_of(self._cluster())
         groups = registry.decoder.writers(keys, headers, is_key=True)
         if groups and not self._writers:  # the stores may hold keys that were read by an earlier run
             groups += registry.decoder.writers(*self._first_records(), is_key=True)
-        has_ids = frames.with_header_frames(keys, headers, frames.KEY_HEADER) == keys
+        has_ids = by_bytes and frames.with_header_frames(keys, headers, frames.KEY_HEADER) == keys
         for writer in (group.writer for group in groups):
             if (writer.schema.id, writer.indexes) in self._writers:
                 continue
@@ -170,11 +186,28 @@ def _encoded_key(prefix: bytes, writer: Writer, value: Value) -> bytes:
         raise SerializationError(str(error)) from None
 
 
+def _restoring(encode: Callable[[Value], bytes], shape: Callable[[], TypeShape]) -> Callable[[Value], bytes]:
+    """Extend an encoder to computed keys, in whose plain form dates, decimals and bytes have become strings."""
+
+    def restoring(value: Value) -> bytes:
+        try:
+            return encode(value)
+        except SerializationError:
+            if isinstance(value, str) and shape().kind == "bytes":
+                return encode(value.encode())
+            if (restore := from_json(shape(), is_lenient=True)) is None:
+                raise
+            return encode(restore(deepcopy(value)))
+
+    return restoring
+
+
 def _several_schemas(topic: str | None, *ids: int) -> ConfigError:
     return ConfigError(
         f"the keys of {topic!r} have the schema ids {min(ids)} and {max(ids)}, so equal keys have different "
-        "bytes and partitions. To group or join by their values, read the topic with app.stream(...)"
-        '.rekey(lambda key, _: key, "json", with_key=True), and add .to_table() for a table',
+        "bytes and partitions. To group or join by their values, read the topic with the latest key schema, "
+        'as in app.stream(..., key=serde.avro(schema)).rekey(lambda key, _: key, "json", with_key=True), '
+        "and add .to_table() for a table",
         option="key",
         value=topic,
         allowed="keys that have one schema id",

@@ -156,17 +156,17 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
 
     @cached_property
     def _encode_key(self) -> Callable[[Any], bytes | None]:
-        return KeyEncoder(getattr(self._spec.key_format, "base", self._spec.key_format))
+        return KeyEncoder(self._spec.key_format.base)
 
     def _encodings(self, key: object) -> tuple[bytes, ...]:
         """Return the bytes under which a key may be stored.
 
         A key that was read from a topic is in that topic's format, and one that a step computed is not.
         """
-        if self._has_plain_keys or isinstance(key, bytes):
+        format = self._spec.key_format.base
+        if self._has_plain_keys or (isinstance(key, bytes) and not uses_registry(format)):
             return (written_key(key),)
         found: dict[bytes | None, None] = {}
-        format = getattr(self._spec.key_format, "base", self._spec.key_format)
         for encode in (self._encode_key if uses_registry(format) else format.encode_one, written_key):
             try:
                 found[encode(key)] = None

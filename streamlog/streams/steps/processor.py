@@ -104,7 +104,7 @@ class _Processor:
         keys, timestamps, order = rows.keys, rows.timestamps, rows.order
         all_headers = rows.headers or [()] * len(rows)
         decodable: list[Any] = self._key_format.decodable(rows)
-        is_binary = getattr(self._key_format, "base", self._key_format).is_binary
+        is_binary = self._key_format.base.is_binary
         try:
             origins: RecordLocations | list[Any] = task.origin.records(order)
         except KeyError:  # a timer or a watermark produced the rows, in a batch without records

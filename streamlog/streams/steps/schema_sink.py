@@ -61,11 +61,11 @@ def schema_sink(
             format.bound(name).adopt(values)
         keys, headers = rows.keys, rows.headers
         if isinstance(written_key, SchemaFormat):
-            convert = key_converter(read_key, written_key.bound(name).serialize)
+            convert = key_converter(read_key, written_key.output_key_encoder(name))
             (keys, values), rows = each(task, convert, read_key.decodable(rows), rows, values)
             headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
             keys, headers = written_key.with_id_headers(keys, headers)
-        elif isinstance(registered := getattr(read_key, "base", read_key), SchemaFormat):
+        elif isinstance(registered := read_key.base, SchemaFormat):
             registered.bound(name).adopt(registered.decodable(rows))
         if isinstance(format, SchemaFormat):
             values, headers = format.with_id_headers(values, headers)

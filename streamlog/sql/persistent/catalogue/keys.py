@@ -131,11 +131,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
         size, rows = len(self.columns), list[Any]()
         is_exact = any(type.contains("DECIMAL") for _, type in self.columns)
         if self.format == "DELIMITED":
-            cells = [
-                None if key in (None, NULL_KEY) else cells_of(line_of(key or b""), self.delimiter)
-                for key in keys
-            ]
-            rows = [row and [cell or None for cell in row] for row in cells]
+            rows = [None if key is None or key == NULL_KEY else _cells(line_of(key), self.delimiter) for key in keys]
         elif size == 1:
             return [self._json_scalars(keys, is_exact)]
         else:
@@ -172,7 +168,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
             written = self.registered.write(columns, len(columns[0]))
             return [None if row == (None,) else key for row, key in zip(rows, written, strict=True)]
         if self.format == "DELIMITED" and self.needs_conversion:
-            return [None if row == (None,) else delimited_line(row, self.delimiter) for row in rows]
+            return [None if row == (None,) else _line(row, self.delimiter) for row in rows]
         if len(self.columns) == 1:
             return [self._scalar(value) for value in columns[0]]
         if self.format == "JSON":
@@ -214,6 +210,27 @@ class KeyLayout(msgspec.Struct, frozen=True):
             if self.format != "KAFKA" and _are_plain(keys, types):
                 return keys
         return self.converted(keys, self.as_plain())
+
+
+def _line(row: Sequence[SqlValue], delimiter: str) -> bytes:
+    """Write a delimited key. An empty string is quoted, because it must not be the same key as NULL."""
+    if "" not in row:
+        return delimited_line(row, delimiter)
+    return delimiter.encode().join(b"" if cell is None else delimited_line([cell], delimiter) for cell in row)
+
+
+def _cells(line: str, delimiter: str) -> list[str | None] | None:
+    """Split a delimited key. An empty cell is NULL unless it is quoted."""
+    cells = cells_of(line, delimiter)
+    if cells is None:
+        return None
+    found: list[str | None] = []
+    start = 0
+    for cell in cells:
+        is_quoted = line.startswith('"', start)
+        found.append(cell if cell or is_quoted else None)
+        start += len(cell) + 1 + is_quoted * (2 + cell.count('"'))
+    return found
 
 
 def _are_plain(keys: Sequence[bytes | None], types: tuple[str, ...]) -> bool:

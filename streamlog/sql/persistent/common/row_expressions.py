@@ -25,10 +25,10 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import SqlType, text_of
+from streamlog.sql.functions.types import TEMPORAL, SqlType, text_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.semantics import FIRST_SEMANTICS, SECOND_SEMANTICS
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
@@ -147,6 +147,8 @@ class RowExpressions:
     def _storable(self, expression: syntax.Expression) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
+            if self.semantics > SECOND_SEMANTICS and type.name in (*TEMPORAL, "DECIMAL"):
+                return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
             return lambda rows: _fitted(compute(rows), type)
         if self.semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
             # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.

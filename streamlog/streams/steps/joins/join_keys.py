@@ -44,7 +44,7 @@ class KeyEncoder:
         return self._encode(value)
 
     def __call__(self, value: Value) -> bytes | None:
-        if value is None or isinstance(value, bytes):
+        if value is None or (isinstance(value, bytes) and not uses_registry(self._format)):
             return value
         try:
             return self.strictly(value)
@@ -86,7 +86,7 @@ def in_format(side: Any, format: Format) -> Any:
 
         def converted(key: bytes | None) -> bytes | None:
             try:
-                return key and convert(key)
+                return None if key is None else convert(key)
             except _UNFIT:
                 return key
 
