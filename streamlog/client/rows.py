@@ -207,6 +207,8 @@ def _series(pandas: Any, values: list[Any], declared: ColumnType | None) -> Any:
         return column.iloc[1:].reset_index(drop=True)
     if kinds == {int, type(None)}:  # By default, pandas would turn these into floats.
         return pandas.array(values)
+    if {int, float} <= kinds and any(type(value) is int and abs(value) > 2**53 for value in values):
+        return pandas.Series(values, dtype=object)
     return values or pandas.Series([], dtype=object)
 
 

@@ -1,12 +1,14 @@
 """Convert the columns of a SQL result to Arrow arrays of their declared types.
 
 The values of an undeclared column need not have the type that was inferred for it. Arrow then chooses the type, and
-if the values have none in common, they become strings.
+if the values have none in common, they become strings, with a warning.
 """
 
 from __future__ import annotations
 
+import warnings
 from collections.abc import Sequence
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from itertools import chain
@@ -55,14 +57,37 @@ def array_of(arrow: Any, values: list[Any], declared: ColumnType | None) -> Any:
         declared is not None and declared.name == "DOUBLE"
     ):  # The average of DECIMAL values is exact until here.
         values = [float(value) if type(value) is Decimal else value for value in values]
-    try:
-        return arrow.array(values, _arrow_type(arrow, values, declared))
-    except invalid:
-        pass
-    try:
-        return arrow.array(values)
-    except invalid:
-        return arrow.array(list(map(_string, values)), arrow.string())
+    if not _is_mixed(values):
+        with suppress(*invalid):
+            return arrow.array(values, _arrow_type(arrow, values, declared))
+        with suppress(*invalid):
+            return arrow.array(values)
+        with suppress(*invalid):  # integers of more than 63 bits
+            return arrow.array(_with_decimals(values))
+    warnings.warn("a column has become text, because no Arrow type holds all its values", stacklevel=1)
+    return arrow.array(list(map(_string, values)), arrow.string())
+
+
+def _is_mixed(values: list[Any]) -> bool:
+    """Return whether Arrow would take integers for times or strings for bytes, at any depth."""
+    kinds = set(map(type, values))
+    if {str, bytes} <= kinds or (int in kinds and not kinds.isdisjoint((date, time, datetime))):
+        return True
+    if list in kinds:
+        return _is_mixed(list(chain.from_iterable(value for value in values if type(value) is list)))
+    fields: dict[str, list[Any]] = {}
+    for value in values if dict in kinds else ():
+        for name, item in value.items() if type(value) is dict else ():
+            fields.setdefault(name, []).append(item)
+    return any(map(_is_mixed, fields.values()))
+
+
+def _with_decimals(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _with_decimals(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_with_decimals, value))
+    return Decimal(value) if type(value) is int else value
 
 
 def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None) -> Any:

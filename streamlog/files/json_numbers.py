@@ -1,10 +1,9 @@
-"""Decode and prepare JSON so that writing it again changes no number."""
+"""Decode JSON so that writing it again changes no number."""
 
 from __future__ import annotations
 
 from decimal import Decimal
-from math import isfinite
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
@@ -31,12 +30,3 @@ def _fraction(literal: str) -> float | Decimal:
 
 LOSSLESS: Final = msgspec.json.Decoder(float_hook=_fraction)
 """A decoder whose fractions are floats if those are written back as the same number, and otherwise decimals."""
-
-
-def with_finite_numbers(value: Any) -> Any:
-    """Replace NaN and the infinities in a value with strings, because JSON would turn them into null."""
-    if isinstance(value, float) and not isfinite(value):
-        return str(Decimal(value))
-    if isinstance(value, dict):
-        return {name: with_finite_numbers(item) for name, item in value.items()}
-    return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value

@@ -13,7 +13,8 @@ from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, may_be_registered
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema
-from streamlog.values.keys import KEY_ENCODER
+from streamlog.values.keys import written_key
+from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import ANY, Convert, TypeShape, conversion, decode_exactly, from_json, to_json
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class RegisteredColumns:
 
     def identities(self, part: Columns) -> list[bytes | None]:
         """Return bytes that are the same for equal keys, whichever schemas they were written with."""
-        return self.keys(part, KEY_ENCODER.encode)
+        return self.keys(part, lambda key: written_key(trimmed(key)))
 
     def values(self, part: Columns) -> Any:
         """Return the values as an array, or None if the topic has had no registered ones so far.

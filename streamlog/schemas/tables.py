@@ -9,15 +9,16 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import Any
 
 from msgspec.structs import replace
 
 from streamlog.errors.schemas import SchemaNotFoundError
-from streamlog.schemas.decoding import Group
+from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.registry import Registry
-from streamlog.values.shapes import Field, TypeShape, either, widened
+from streamlog.values.shapes import Field, TypeShape, either, may_be_versions, widened
 
 
 class TopicSchema:
@@ -91,6 +92,20 @@ class TopicSchema:
         for other in self._history():
             shape = widened(shape, other, keeps_names=True)
         return shape
+
+
+def key_shapes(registry: Registry, writer: Writer, topic: str, first_version: int = 0) -> list[TypeShape]:
+    """Return the distinct shapes of a key's versions, oldest first. They include the writer's."""
+    codec: Any = writer.codec
+    subject, message, shapes = f"{topic}-key", codec.descriptor.full_name if writer.indexes else None, []
+    with suppress(SchemaNotFoundError):
+        for version in registry.versions(subject, deleted=True):
+            with suppress(SchemaNotFoundError):
+                schema = registry.get(subject, version, deleted=True)
+                shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
+                if version >= first_version and shape not in shapes and may_be_versions(shape, codec.shape):
+                    shapes.append(shape)
+    return shapes if codec.shape in shapes else [*shapes, codec.shape]
 
 
 def named(record: TypeShape, name: str) -> Field | None:

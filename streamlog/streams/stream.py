@@ -18,6 +18,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, merged
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
 from streamlog.streams.steps.evaluation import computed, elements_of
@@ -203,9 +204,12 @@ class Stream(SuggestsNames, Generic[K, V]):
             A stream of the same values with the new keys.
         """
 
+        numbers = KeyNumbers("rekey", self.program)
+
         def change(rows: RowBatch, results: list[Any]) -> RowBatch:
             if with_key and stream.key_format.base.is_compared:
                 self.key_format.check_copies(rows, results)
+            numbers.check(results)
             rows = rows.with_keys(written_keys(results))
             if rows.headers and uses_registry(self.key_format):
                 from streamlog.schemas.frames import KEY_HEADER, without_header

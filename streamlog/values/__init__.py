@@ -7,6 +7,7 @@
 | `branches` | which record of a union a value is |
 | `numbers` | exact arithmetic, and whether a conversion changes a number |
 | `keys` | the bytes of a computed key, by which keys of different formats are compared |
+| `spellings` | a key in another version of its schema, and numbers that are equal but spelled differently |
 | `identity` | the equality of values within an aggregate's state |
 | `foreign_types` | pydantic models and NumPy values |
 """

@@ -1,5 +1,7 @@
 """The plain form of a key: bytes unchanged, a string as UTF-8 and anything else as JSON with sorted fields.
 
+NaN and the infinities, which JSON lacks, are written as their names.
+
 Computed keys are stored in this form, so it must never change. Keys of other formats are converted to it when
 they are compared with keys of another format or schema version.
 """
@@ -7,11 +9,13 @@ they are compared with keys of another format or schema version.
 from __future__ import annotations
 
 import re
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
 
 from streamlog.values.foreign_types import encode_hook
+from streamlog.values.numbers import with_finite_numbers
 
 KEY_ENCODER: Final = msgspec.json.Encoder(enc_hook=encode_hook, order="deterministic")
 _TYPED_STRING: Final = re.compile(
@@ -24,7 +28,12 @@ def written_key(value: Any) -> bytes:
     """Return the plain form of a key."""
     if isinstance(value, str):
         return value.encode()
-    return bytes(value) if isinstance(value, bytes) else KEY_ENCODER.encode(value)
+    if isinstance(value, bytes):
+        return bytes(value)
+    if isinstance(value, float) and not isfinite(value):
+        return written_key(with_finite_numbers(value))
+    key = KEY_ENCODER.encode(value)
+    return KEY_ENCODER.encode(with_finite_numbers(value)) if b"null" in key else key
 
 
 def unquoted(key: bytes) -> bytes:

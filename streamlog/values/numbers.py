@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from decimal import ROUND_HALF_UP, Context, Decimal
+from math import isfinite
 from typing import Any, Final
 
 import msgspec
@@ -42,6 +43,33 @@ def parse_fraction(literal: str) -> float | Decimal:
         if ENCODER.encode(number) == literal.encode() or is_exact(Decimal(literal))
         else Decimal(literal)
     )
+
+
+def with_finite_numbers(value: Any) -> Any:
+    """Replace NaN and the infinities in a value with strings, because JSON would turn them into null."""
+    if isinstance(value, float):
+        return value if isfinite(value) else str(Decimal(value))
+    if isinstance(value, dict):
+        return {name: with_finite_numbers(item) for name, item in value.items()}
+    return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value
+
+
+def trimmed(value: Any) -> Any:
+    """Give equal numbers one spelling, at any depth: 5.0 becomes 5, and decimals lose their trailing zeros."""
+    if isinstance(value, Decimal):
+        return _without_zeros(value)
+    if isinstance(value, float):
+        return int(value) if value.is_integer() else value
+    if isinstance(value, dict):
+        return {name: trimmed(item) for name, item in value.items()}
+    return list(map(trimmed, value)) if isinstance(value, list) else value
+
+
+def _without_zeros(number: Decimal) -> Decimal:
+    if not number.is_finite() or abs(number.adjusted()) >= PRECISION_MAX:
+        return number
+    text = f"{number:f}" if number else "0"
+    return Decimal(text.rstrip("0").rstrip(".") if "." in text else text)
 
 
 def is_altered(given: Any, converted: Any) -> bool:

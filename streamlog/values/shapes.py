@@ -18,14 +18,13 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal, InvalidOperation
-from math import isfinite
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
 from streamlog.values.branches import Branch
-from streamlog.values.numbers import DECODER, ENCODER, NON_FINITE
+from streamlog.values.numbers import DECODER, ENCODER, NON_FINITE, with_finite_numbers
 from streamlog.values.times import EPOCH, date_of, time_of, timestamp_of
 
 Convert = Callable[[Any], Any]
@@ -320,16 +319,8 @@ def to_json(value: Any, shape: TypeShape | None = None) -> bytes:
     """Encode a decoded value as JSON. Numbers that JSON lacks become strings, such as "NaN"."""
     data = _encode(value)
     if b"null" in data and (shape is None or shape.contains("double", "any")):
-        return _encode(_finite(value))
+        return _encode(with_finite_numbers(value))
     return data
-
-
-def _finite(value: Any) -> Any:
-    if isinstance(value, float):
-        return value if isfinite(value) else str(Decimal(value))
-    if isinstance(value, dict):
-        return {name: _finite(item) for name, item in value.items()}
-    return [_finite(item) for item in value] if isinstance(value, list) else value
 
 
 def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:

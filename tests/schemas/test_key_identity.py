@@ -159,10 +159,8 @@ def test_computed_keys_regain_the_type_of_a_schema(cluster, typed_keys):
     app, by_key, by_field = Streams(cluster, "shop"), [], []
     write(cluster, "copies", format, [(key, {"name": number}) for number, key in enumerate(keys)])
     orders = app.stream("orders", value="schema")
-    customers, copies = (
-        app.table("customers", key=format, value="json"),
-        app.global_table("copies", key=format, value="json"),
-    )
+    customers = app.table("customers", key=format, value="json")
+    copies = app.global_table("copies", key=format, value="json")
     orders.rekey(col.customer).join(customers, lambda _, found: found["name"]).peek(by_key.append)
     orders.join(copies, lambda _, found: found["name"], key=col.customer).peek(by_field.append)
     cluster.create_topic("rekeyed", partitions=2)

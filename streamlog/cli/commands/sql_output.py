@@ -17,7 +17,7 @@ from streamlog.cli.terminal import Terminal, is_number, show
 from streamlog.client.rows import ResultWarning, Rows
 from streamlog.errors.wording import plural, readable
 from streamlog.files.csv_cells import csv_row
-from streamlog.files.json_numbers import with_finite_numbers
+from streamlog.values.numbers import with_finite_numbers
 
 MIN_WIDTH: Final = 16
 """The minimum width of a column whose values are wrapped."""

@@ -23,7 +23,7 @@ from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, Fields, R
 from streamlog.connectors.databases.row_changes import Change, change_of
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
-from streamlog.connectors.running.schema_headers import key_versions
+from streamlog.connectors.running.schema_headers import key_spellings, key_versions
 from streamlog.errors import ConnectorError
 from streamlog.runtime import WARNING, Logger
 from streamlog.values.keys import is_typed_string
@@ -56,7 +56,9 @@ class RowIdentity:
             ConnectorError: A key has gained a field, so that different keys would share a row.
         """
         self._check_keys(target, entries)
-        self._adopt_stored_keys(target, entries)
+        for name in target.keys:
+            if isinstance(target.types[name], self._database.sa.String):
+                self._adopt_stored_keys(target, name, entries)
         rows: list[tuple[RowEntry, Fields, bool]] = []
         doubts: list[tuple[RowEntry, Fields, Fields]] = []
         errors: dict[int, Exception] = {}
@@ -155,23 +157,10 @@ class RowIdentity:
                 raise ConnectorError(message)
             self._warn(target, "extra field", message)
 
-    def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
-        """Give entries the spelling of their key that the table's text key column already has, if any."""
-        sa = self._database.sa
-        if len(target.keys) != 1 or not isinstance(target.types[target.keys[0]], sa.String):
-            return
-        column, choices = target.table.columns[target.keys[0]], []
-        for entry in entries:
-            key = entry.key
-            if isinstance(key, str):
-                if target.has_quoted_keys and (is_typed_string(key.encode()) or entry.record.key[:1] == b'"'):
-                    choices.append((entry, [key, f'"{key}"']))
-            elif key and column.name not in key:
-                versions = entry.all_keys()
-                if (len(versions) > 1 or column.name in target.by_column(key)) and not any(
-                    column.name in version for version in versions
-                ):
-                    choices.append((entry, [json_text(version) for version in reversed(versions)]))
+    def _adopt_stored_keys(self, target: Target, name: str, entries: list[RowEntry]) -> None:
+        """Give entries the spelling of their key that a text key column already has, if any."""
+        sa, column = self._database.sa, target.table.columns[name]
+        choices = [(entry, found) for entry in entries if (found := _stored_spellings(target, name, entry))]
         wanted = list({spelling for _, spellings in choices for spelling in spellings})
         if not wanted:
             return
@@ -182,6 +171,11 @@ class RowIdentity:
                 stored.update(connection.scalars(sa.select(column).where(column.in_(some))))
         for entry, spellings in choices:
             own: Any = entry.key
+            if isinstance(own, dict) and name in own:
+                chosen = next((spelling for spelling in spellings if spelling in stored), spellings[0])
+                entry.key = {**own, name: chosen}
+                stored.add(chosen)
+                continue
             if isinstance(own, dict) and column.name not in target.by_column(own):
                 own = json_text(own)
             entry.key = next((spelling for spelling in spellings if spelling in stored), own)
@@ -241,3 +235,27 @@ def _contradicted(
     """Of entries with their rows and differently spelled keys, return those whose keys really differ."""
     keys = target.equality.keys_of([one for _, row, key in doubts for one in (row, {**row, **key})])
     return [(entry, key) for at, (entry, _, key) in enumerate(doubts) if keys[2 * at] != keys[2 * at + 1]]
+
+
+def _stored_spellings(target: Target, name: str, entry: RowEntry) -> list[str]:
+    """Return the strings that a text key column may have for an entry, or nothing if it can only have one."""
+    key, record, is_only = entry.key, entry.record, len(target.keys) == 1
+    if isinstance(key, str) and is_only:
+        spellings = key_spellings(record) if record.headers else [key]
+        if target.has_quoted_keys and (is_typed_string(key.encode()) or record.key[:1] == b'"'):
+            return [key, *spellings, f'"{key}"']
+        return spellings if spellings[0] == key and len(spellings) > 1 else []
+    if not isinstance(key, dict) or not key:
+        return []
+    if name in key:
+        if key[name] is None or isinstance(key[name], str) or not record.headers:
+            return []
+        parts = [json_text(version[name]) for version in (key, *entry.all_keys()[::-1]) if name in version]
+        return parts if len(set(parts)) > 1 else []
+    versions = entry.all_keys()[::-1]
+    is_whole = is_only and not any(name in version for version in versions)
+    return (
+        list(map(json_text, versions))
+        if is_whole and (len(versions) > 1 or name in target.by_column(key))
+        else []
+    )

@@ -107,6 +107,8 @@ class SqlSink:
         self._targets, self._names = {}, {}
         sa = self._database.sa
         with self._database.transaction() as connection:
+            if self._database.dialect == "postgresql":  # concurrent CREATE TABLE statements would fail
+                connection.execute(sa.select(sa.func.pg_advisory_xact_lock(sa.func.hashtext(OFFSETS))))
             sa.Table(
                 OFFSETS,
                 sa.MetaData(),

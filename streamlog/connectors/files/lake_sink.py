@@ -98,6 +98,7 @@ class LakeSink:
     def __init__(self, store: Store, format: Format, batch_limits: BatchLimits = FILES) -> None:
         self.batch_limits = batch_limits
         self.reads = getattr(format, "reads", None)
+        self.stores_keys_as_text = self.reads == "columns"
         self._store = store
         self._format = format
         self._typed = format if isinstance(format, TypedFormat) else None

@@ -347,7 +347,7 @@ def _has_plain_keys(kinds: Mapping[str, str]) -> bool:
 def _plain_key(record: Record) -> bytes | None:
     """Return a record's key without quotes, in the oldest version of its schema that holds it."""
     versions = key_versions(record) if record.headers else None
-    return versions.spellings[0].encode() if versions else record.key and unquoted(record.key)
+    return record.key and unquoted(versions.spellings[0].encode() if versions else record.key)
 
 
 def _day(record: Record) -> str | None:

@@ -11,23 +11,29 @@ Dead letters keep the original bytes.
 
 from __future__ import annotations
 
+import json
+import re
 from collections.abc import Callable
-from contextlib import suppress
 from decimal import Decimal
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.connectors.running.schema_headers import KEY_VERSIONS, VALUE_SCHEMA, KeyVersions, ValueSchema
+from streamlog.connectors.running.schema_headers import (
+    VALUE_SCHEMA,
+    KeyVersions,
+    ValueSchema,
+    with_key_versions,
+)
 from streamlog.errors import DeserializationError
-from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.files.column_types import HEADER, SCHEMA_TYPES
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import Registry, json_of, registry_of, with_data
-from streamlog.values.identity import identity
-from streamlog.values.shapes import TypeShape, conversion, may_be_versions, to_json
+from streamlog.schemas.tables import key_shapes
+from streamlog.values.shapes import TypeShape, to_json
+from streamlog.values.spellings import NOT_HELD, respelling
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -36,6 +42,7 @@ if TYPE_CHECKING:
     from streamlog.schemas.decoding import Writer
 
 _TIMES: Final = ("date", "time", "timestamp", "local")
+_NOT_ASCII: Final = re.compile(r"[^\0-\x7f]+")
 
 
 def decoded_records(
@@ -70,50 +77,42 @@ def _with_headers(record: Record, headers: Headers) -> Record:
     return msgspec.structs.replace(record, headers=record.headers + headers)
 
 
-def _key_shapes(registry: Registry, writer: Writer, topic: str) -> list[TypeShape]:
-    """Return the distinct shapes of a topic's record keys, oldest first. They include the writer's."""
-    codec: Any = writer.codec
-    subject, message, shapes = f"{topic}-key", codec.descriptor.full_name if writer.indexes else None, []
-    with suppress(SchemaNotFoundError):
-        for version in registry.versions(subject, deleted=True):
-            with suppress(SchemaNotFoundError):
-                schema = registry.get(subject, version, deleted=True)
-                shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
-                if shape.kind == "record" and shape not in shapes and may_be_versions(shape, codec.shape):
-                    shapes.append(shape)
-    return shapes if codec.shape in shapes else [*shapes, codec.shape]
-
-
 def _key_converter(registry: Registry, writer: Writer, topic: str) -> Callable[[Record, Any], Record]:
     """Return a function that replaces a record's key, given its decoded value."""
-    own = writer.codec.shape
-    shapes = _key_shapes(registry, writer, topic) if own.kind == "record" else [own]
-    routes = [(shape, conversion(own, shape), conversion(shape, own)) for shape in shapes]
-    normalize = conversion(own, own)
+    own, is_json = writer.codec.shape, writer.schema.type == "JSON"
+    routes = [(shape, respelling(own, shape)) for shape in key_shapes(registry, writer, topic)]
+    # Protobuf does not fix the scale of a decimal, so one version has several spellings of it.
+    has_free_scales = writer.schema.type == "PROTOBUF" and own.contains("decimal")
 
-    def versions(key: dict[str, Any], data: bytes) -> KeyVersions:
-        found, wanted = KeyVersions([]), identity(key if normalize is None else normalize(key))
-        for shape, there, back in routes:
-            if there is None or back is None or shape == own:
-                found.spellings.append(data.decode())
-            elif identity(back(other := there(key))) == wanted:
+    def versions(key: Any, text: str) -> KeyVersions:
+        found = KeyVersions([])
+        for shape, respell in routes:
+            if (other := respell(key)) is not NOT_HELD:
                 found.spellings.append(to_json(other, shape).decode())
             else:
                 found.added.extend(field.name for field in own.fields if shape.counterpart(field) is None)
-        return found
+        if is_json:  # the writer's JSON library may escape characters
+            found.spellings.extend([_NOT_ASCII.sub(_escaped, spelling) for spelling in found.spellings])
+        return KeyVersions(list(dict.fromkeys([*found.spellings, text])), found.added)
 
     def convert(record: Record, key: Any) -> Record:
         data = key.encode() if isinstance(key, str) else json_of(writer, key, record, True)
         record = with_data(record, data, True)
         if isinstance(key, bytes):
             found = KeyVersions([data[1:-1].decode(), data.decode()])
-        elif len(shapes) > 1 and isinstance(key, dict):
-            found = versions(LOSSLESS.decode(data) if writer.schema.type == "JSON" else key, data)
+        elif (len(routes) > 1 or has_free_scales) and isinstance(key, (dict, int, float, Decimal)):
+            found = versions(LOSSLESS.decode(data) if is_json else key, data.decode())
+            if has_free_scales:
+                data = to_json(respelling(own, own)(key), own)
         else:
             return record
-        return _with_headers(record, ((KEY_VERSIONS, msgspec.json.encode(found)),))
+        return with_key_versions(record, data, found)
 
     return convert
+
+
+def _escaped(match: re.Match[str]) -> str:
+    return json.dumps(match[0])[1:-1]
 
 
 class _Columns:

@@ -30,7 +30,7 @@ class KeyVersions(msgspec.Struct, frozen=True):
     """One key in the versions of its schema."""
 
     spellings: list[str]
-    """The key in each version that holds it exactly, oldest first."""
+    """The key in each version that holds it exactly, oldest first, and then any other spellings."""
     added: list[str] = []
     """The fields that distinguish it from all keys of another version."""
 
@@ -57,6 +57,13 @@ def key_versions(record: Record) -> KeyVersions | None:
     return None
 
 
+def with_key_versions(record: Record, key: bytes, versions: KeyVersions) -> Record:
+    """Replace a record's key with one of its spellings, and list the others in a header."""
+    headers = [header for header in record.headers if header[0] != KEY_VERSIONS]
+    headers.append((KEY_VERSIONS, msgspec.json.encode(versions)))
+    return msgspec.structs.replace(record, key=key, headers=tuple(headers))
+
+
 def key_spellings(record: Record) -> list[str]:
     """Return the strings under which a destination may hold a record's key, starting with the one to write.
 
@@ -66,4 +73,6 @@ def key_spellings(record: Record) -> list[str]:
     versions = key_versions(record) if record.headers else None
     if versions is None:
         return [own[1:-1], own] if own[:1] == '"' and unquoted(record.key) != record.key else [own]
-    return list(dict.fromkeys(versions.spellings if own[:1] == '"' else [own, *versions.spellings]))
+    if own[:1] != '"':
+        return list(dict.fromkeys([own, *versions.spellings]))
+    return list(dict.fromkeys([*(unquoted(key.encode()).decode() for key in versions.spellings), own]))

@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack, suppress
+from functools import cached_property
 from operator import attrgetter, is_not
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -32,6 +33,7 @@ from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
 from streamlog.client.groups.worker import check_finished
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
+from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
@@ -351,19 +353,25 @@ class SinkConnector(Connector):
                 self._refuse(letters, _with_originals(error, made, originals), PUT)
         return True
 
+    @cached_property
+    def _key_layouts(self) -> KeyLayouts:
+        return KeyLayouts(self.cluster)
+
     def _decoded(
         self, records: list[Record], letters: Producer | None
     ) -> tuple[list[Record], dict[int, Record]]:
         """Convert registered data if the sink reads fields. Also map the `id` of each result to its original."""
         reads = getattr(self._sink, "reads", None)
-        if reads not in ("json", "columns") or not may_have_schemas(self.cluster):
-            return records, {}
-        from streamlog.connectors.running.registered_records import decoded_records
+        decoded = originals = records
+        if reads in ("json", "columns") and may_have_schemas(self.cluster):
+            from streamlog.connectors.running.registered_records import decoded_records
 
-        refused: list[Refusal] = []
-        decoded, originals = decoded_records(self.cluster, records, reads, refused)
-        self._refuse(letters, refused, CONVERSION)
-        if not any(map(is_not, decoded, originals)):
+            refused: list[Refusal] = []
+            decoded, originals = decoded_records(self.cluster, records, reads, refused)
+            self._refuse(letters, refused, CONVERSION)
+        if getattr(self._sink, "stores_keys_as_text", False):
+            decoded = self._key_layouts.aligned(decoded)
+        if decoded is originals or not any(map(is_not, decoded, originals)):
             return decoded, {}
         return decoded, dict(zip(map(id, decoded), originals, strict=True))
 

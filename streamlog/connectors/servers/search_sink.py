@@ -166,6 +166,7 @@ class SearchSink:
         self._client = client
         self._index = index
         self._key_ignore = key_ignore
+        self.stores_keys_as_text = not key_ignore
         self._warns_about_keys = "%" in index
         self._timestamp = timestamp
         path, _, query = client.target.partition("?")

@@ -15,6 +15,7 @@ from importlib import import_module
 from io import BytesIO
 from itertools import repeat
 from typing import Any, Final
+from warnings import warn
 
 from fastavro import parse_schema, schemaless_reader, schemaless_writer
 from fastavro.read import LOGICAL_READERS
@@ -159,6 +160,12 @@ class AvroSchema(Parsed, Codec):
     # -- values ------------------------------------------------------------------------------------------
 
     def codec(self, indexes: tuple[int, ...] = ()) -> Codec:
+        if self.root in ("bytes", {"type": "bytes"}):
+            warn(
+                'streamlog reads and writes the Avro schema "bytes" with its length, which Confluent\'s '
+                "serializers omit; to exchange bytes with them, put the bytes in a record",
+                stacklevel=1,
+            )
         return self
 
     @cached_property

@@ -5,7 +5,7 @@ A schema without `$schema` follows draft 7, as in Confluent's registry.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from functools import cached_property
 from typing import Any, Final
 
@@ -15,6 +15,7 @@ from referencing import Registry, Resource
 from referencing.jsonschema import DRAFT7, specification_with
 
 from streamlog.errors.schemas import InvalidSchemaError
+from streamlog.files.json_numbers import LOSSLESS
 from streamlog.schemas.formats.json_evolution import Comparison
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.instances import fields_of_instance, has_fields
@@ -143,7 +144,12 @@ class JsonSchema(Parsed, Codec):
         return data
 
     def decode(self, data: bytes, start: int) -> Any:
-        return _decode(data[start:])
+        return self._decode(data[start:])
+
+    @cached_property
+    def _decode(self) -> Callable[[bytes], Any]:
+        """The decoder of plain values. A declared decimal does not become a float that would round it."""
+        return LOSSLESS.decode if self.shape.contains("decimal") else _decode
 
     @cached_property
     def _typed(self) -> Convert | None:
@@ -153,7 +159,8 @@ class JsonSchema(Parsed, Codec):
     def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
         convert = self._typed if is_typed else None
         if convert is None:
-            return [_decode(data[start:]) for data in column]
+            decode = self._decode
+            return [decode(data[start:]) for data in column]
         return [convert(decode_exactly(data[start:])) for data in column]
 
     # -- shape -------------------------------------------------------------------------------------------

@@ -484,7 +484,7 @@ class TopicSource:
             elif _RECORD_FIELDS[name] == "value":
                 block[name] = layout.values.entire(part.values or [], report)
             elif _RECORD_FIELDS[name] == "key" and self.registered is not None and self.registered.has_keys:
-                block[name] = self.registered.keys(part, resolves=not self._is_stored)
+                block[name] = self.registered.keys(part, self._is_stored)
             else:
                 block[name] = metadata_column(original, _RECORD_FIELDS[name])
         return block

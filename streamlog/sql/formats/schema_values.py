@@ -7,7 +7,7 @@ Plain JSON objects are read too, so a topic may have switched to a registered fo
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
@@ -84,22 +84,21 @@ def decoded_or_text(
     column: Sequence[bytes | None],
     headers: Sequence[Headers] | None,
     is_key: bool,
-    shape: TypeShape | None = None,
+    resolve: Callable[[Group], list[Any]] | None = None,
 ) -> list[SqlValue]:
     """Decode entire keys or values. Those that are not registered data become strings.
 
-    Values of other versions are converted to `shape`, if it is given.
+    `resolve` converts the values of one writer to another version.
     """
     found = strings(column)
-    for writer, rows, values in registry.decoder.column(column, headers, is_key=is_key, is_typed=True).groups:
-        if shape is not None and shapes.may_be_versions(writer.codec.shape, shape):
-            values = _as_version(values, writer.codec.shape, shape)
-        for row, value in zip(rows, values, strict=True):
+    for group in registry.decoder.column(column, headers, is_key=is_key, is_typed=True).groups:
+        for row, value in zip(group.rows, group.values if resolve is None else resolve(group), strict=True):
             found[row] = sql_value(value)
     return found
 
 
-def _as_version(values: list[Any], source: TypeShape, target: TypeShape) -> list[Any]:
+def as_version(values: list[Any], source: TypeShape, target: TypeShape) -> list[Any]:
+    """Convert decoded values to the shape of another version."""
     convert = shapes.conversion(source, target)
     return values if convert is None else [None if value is None else convert(value) for value in values]
 
@@ -226,7 +225,7 @@ class SchemaValues(ValueDecoder):
         if is_whole:
             if self._schema is not None and type.contains("STRUCT") and type_of_shape(source) != type:
                 shape = shapes.widened(self._schema.shape, source, keeps_names=True)
-            column = values if shape is source else _as_version(values, source, shape)
+            column = values if shape is source else as_version(values, source, shape)
         else:
             if name not in self._wanted:
                 self._wanted[name] = None if self._schema is None else self._schema.field(name)

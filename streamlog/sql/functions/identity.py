@@ -19,6 +19,7 @@ import msgspec
 
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.formats import written_keys
+from streamlog.values.numbers import trimmed
 
 WHOLE_MAX: Final = 1 << 63
 """Floats of this magnitude or more keep their exponent notation instead of becoming integers."""
@@ -60,9 +61,18 @@ def unified(value: SqlValue) -> SqlValue:
     return value
 
 
+def _with_trimmed_decimals(value: SqlValue) -> SqlValue:
+    if isinstance(value, dict):
+        return {name: _with_trimmed_decimals(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_with_trimmed_decimals, value))
+    return trimmed(value) if isinstance(value, Decimal) else value
+
+
 def written_out(column: Column) -> list[bytes | None]:
     """Serialize each value as a table key. Equal values produce the same bytes."""
-    return written_keys([unified(value) for value in storable(column)])
+    nested = [_with_trimmed_decimals(value) if isinstance(value, (list, dict)) else value for value in column]
+    return written_keys([unified(value) for value in storable(nested)])
 
 
 def comparable(values: list[SqlValue]) -> list[Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from functools import lru_cache
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -38,6 +38,9 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 Continuous = SimpleQuery | NestedQuery
+
+_KEY_VERSION: Final = " key"
+"""The suffix of a topic's name under which `CatalogueEntry.found` has the version of its undeclared keys."""
 
 
 class Planner:
@@ -74,7 +77,7 @@ class Planner:
         """Return the source for a topic, given its exact name. `before` is the stored query that reads it."""
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
         remembered = None if before is None else before.found.get(name)
-        return TopicSource(
+        source = TopicSource(
             self._cluster.consumer,
             name,
             len(self._cluster.topic(name)),
@@ -87,6 +90,10 @@ class Planner:
             event_time=None if known is None else known.event_time,
             cluster=self._cluster,
         )
+        if before is not None and source.registered is not None:
+            version = before.found.get(name + _KEY_VERSION)
+            source.registered.key_version = int(version) if isinstance(version, str) else None
+        return source
 
     def _found(
         self, text: str, source: syntax.TableReference, before: CatalogueEntry | None = None
@@ -218,6 +225,9 @@ class Planner:
         persistent.found = {
             side.source.name: as_text(found) for side in sides if (found := side.source.found)
         }
+        for source in (side.source for side in sides):
+            if source.registered is not None and source.registered.key_version is not None:
+                persistent.found[source.name + _KEY_VERSION] = str(source.registered.key_version)
         return persistent
 
     def _side(

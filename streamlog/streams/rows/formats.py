@@ -489,8 +489,8 @@ def written_keys(keys: list[Value]) -> list[bytes | None]:
         return list(map(str.encode, keys))
     except TypeError:
         kinds = types_in(keys)
-    if kinds <= _JSON_KEYS:
-        return _lines(_encode_key_lines(keys))
+    if kinds <= _JSON_KEYS and b"null" not in (data := _encode_key_lines(keys)):  # null may stand for NaN
+        return _lines(data)
     if kinds == {bytes}:
         return list(keys)
     return [None if key is None else written_key(key) for key in keys]

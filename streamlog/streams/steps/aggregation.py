@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from streamlog.streams.rows.arguments import described
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -57,8 +58,9 @@ def add_aggregation(
     """
     program = of.program
     format = aggregates.store_format(program.format("json", "value"))
+    numbers = KeyNumbers(f"the aggregation {name!r}", program)
     spec = AggregationSpec(
-        aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter
+        aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
     )
     program.aggregates[name], program.results[name] = aggregates, aggregates.results
     if late is not None:

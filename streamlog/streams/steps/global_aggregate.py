@@ -18,6 +18,7 @@ import msgspec
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Tagged, written
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, OLDS, Node, RepartitionNode, StoreSpec
 from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.rows.windows import TimeWindows, Windows
@@ -46,6 +47,7 @@ class AggregationSpec(msgspec.Struct, frozen=True, eq=False):
     """For a table with windows, the start of each row's window. By default it is read from the record's key."""
     counter: int | None = None
     """For a table, the position of an aggregate that counts rows. A group is deleted when that reaches 0."""
+    key_numbers: KeyNumbers | None = None
 
 
 def needs_each(nodes: Sequence[Node], aggregation: Node) -> bool:

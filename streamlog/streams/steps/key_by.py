@@ -17,6 +17,7 @@ import msgspec
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, json_column, written_keys
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate, RepartitionNode
 from streamlog.streams.rows.typedefs import StreamOrTable, Value
 from streamlog.streams.steps.evaluation import computed
@@ -49,12 +50,14 @@ class GroupingRule(NamedTuple):
         requires: A column that must not be None for a row to belong to any group. It must not change the values.
         keeps_ungrouped: Whether the rows of a stream are passed on even if their group is None.
         keeps_windows: Whether the window at the end of a row's key is appended to its group.
+        numbers: The check of the keys that `key` computes. `regrouped` sets it.
     """
 
     key: ColumnFunction | Callable[[RowBatch], Bytes]
     requires: ColumnFunction | None = None
     keeps_ungrouped: bool = False
     keeps_windows: bool = False
+    numbers: KeyNumbers | None = None
 
 
 def regrouped(
@@ -70,6 +73,7 @@ def regrouped(
         with_keys: Whether the rows of a stream are paired with their keys, and keep their original bytes.
     """
     program, is_table, exact = of.program, of.kind == "table", format.exact
+    grouping = grouping._replace(numbers=KeyNumbers("group_by", program))
 
     def open(task: Task) -> Operate:
         def of_stream(rows: RowBatch) -> RowBatch:
@@ -164,6 +168,8 @@ def _groups(task: Task, grouping: GroupingRule, rows: RowBatch, node: Node) -> B
             some = some.where([result is not None for result in results])
     if isinstance(key, ColumnFunction):
         results, some = computed(task, key, some, node)
+        if grouping.numbers is not None:
+            grouping.numbers.check(results)
         groups, indexes = encoded_keys(results), some.keys
     else:
         indexes = some.keys

@@ -212,6 +212,8 @@ class LocalAggregate:
             keys: list[Any] = rows.keys
         else:
             results, rows = all_computed(self._task, [column, *wanted], rows, self._node)
+            if self._spec.key_numbers is not None:
+                self._spec.key_numbers.check(results[0])
             keys = _countable(results.pop(0))
         if keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]

@@ -12,8 +12,8 @@ import msgspec
 
 from streamlog import Record
 from streamlog.errors import StreamlogError
-from streamlog.files.json_numbers import with_finite_numbers
 from streamlog.ui.formatting import size, visible
+from streamlog.values.numbers import with_finite_numbers
 
 if TYPE_CHECKING:
     from streamlog import Cluster

@@ -15,7 +15,6 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog.errors import ReadOnlyError, SqlError
-from streamlog.files.json_numbers import with_finite_numbers
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query
 from streamlog.ui.browsing.values import as_text, cell
@@ -35,6 +34,7 @@ from streamlog.ui.views.pages import (
     render,
     url,
 )
+from streamlog.values.numbers import with_finite_numbers
 from streamlog.values.times import EPOCH
 
 WAIT_MS: Final = 250

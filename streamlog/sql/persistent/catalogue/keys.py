@@ -131,7 +131,10 @@ class KeyLayout(msgspec.Struct, frozen=True):
         size, rows = len(self.columns), list[Any]()
         is_exact = any(type.contains("DECIMAL") for _, type in self.columns)
         if self.format == "DELIMITED":
-            rows = [None if key is None or key == NULL_KEY else _cells(line_of(key), self.delimiter) for key in keys]
+            rows = [
+                None if key is None or key == NULL_KEY else _cells(line_of(key), self.delimiter)
+                for key in keys
+            ]
         elif size == 1:
             return [self._json_scalars(keys, is_exact)]
         else:

@@ -32,6 +32,8 @@ from streamlog.sql.semantics import FIRST_SEMANTICS, SECOND_SEMANTICS
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
+from streamlog.streams.rows.key_numbers import KeyNumbers
+from streamlog.values.numbers import with_finite_numbers
 
 Compute = Callable[[list[Any]], list[SqlValue]]
 _PYTHON: Final = {
@@ -146,6 +148,8 @@ class RowExpressions:
 
     def _storable(self, expression: syntax.Expression) -> Compute:
         compute, type = self.compute(expression), self._expressions.check(expression).type
+        if type.name == "DECIMAL" and type.scale is None:
+            compute = _watched(compute, written(expression, self._parameters))
         if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
             if self.semantics > SECOND_SEMANTICS and type.name in (*TEMPORAL, "DECIMAL"):
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
@@ -201,6 +205,18 @@ class RowExpressions:
         return error_at(self._text, expression.at, expression.width, message)
 
 
+def _watched(compute: Compute, text: str) -> Compute:
+    """Warn if decimals without a declared scale, such as 7.5 and 7.50, can become different keys."""
+    numbers = KeyNumbers(text, None)
+
+    def watched(rows: list[Any]) -> list[SqlValue]:
+        column = compute(rows)
+        numbers.check([value for value in column if type(value) is Decimal])
+        return column
+
+    return watched
+
+
 def _finite(column: list[SqlValue]) -> list[SqlValue]:
     """Replace NaN and infinity with strings, because JSON would write them all as null."""
     return [text_of(value) if type(value) is float and not isfinite(value) else value for value in column]
@@ -214,8 +230,8 @@ def _fitted(column: list[SqlValue], to: SqlType) -> list[SqlValue]:
     if to.name in (*_PLAIN, "DOUBLE") and {_PYTHON[to.name], type(None)}.issuperset(types_in(column)):
         return column
     same = [unified(value) for value in storable(column)]
-    if to.name not in _PYTHON:
-        return same
+    if to.name not in _PYTHON or to.name == "BYTES":  # Bytes are base64 by now, and must not be cast again.
+        return list(map(with_finite_numbers, same))
     return [value if key is None else key for value, key in zip(same, identifying(same, to), strict=True)]
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
-from streamlog.sql.functions.types import DOUBLE, TIMESTAMP, SqlType
+from streamlog.sql.functions.types import ANY, BYTES, DOUBLE, TIMESTAMP, SqlType
 from streamlog.sql.parsing.parser import parse_type
 from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import JoinSpec, RowFlow, StepContext
@@ -47,7 +47,7 @@ def joined(
     if table is None:  # A projection of a table would need a store of its own.
         right = compact(step, right, used.intersection(right.shape.columns))
     scope = step.expressions(left.shape, right.shape)
-    equalities, mismatched = _equalities(relation.conditions, left, right, scope)
+    equalities, mismatched = _equalities(relation.conditions, left, right, scope, step.semantics)
     if len(equalities) < (1 if table is None else len(right.key_columns)):
         equalities += [_converted(step, equality, scope, table is not None) for equality in mismatched]
     if table is not None:
@@ -79,7 +79,11 @@ def joined(
 
 
 def _equalities(
-    conditions: Sequence[syntax.Expression], left: RowFlow, right: RowFlow, scope: ExpressionEvaluator
+    conditions: Sequence[syntax.Expression],
+    left: RowFlow,
+    right: RowFlow,
+    scope: ExpressionEvaluator,
+    semantics: int,
 ) -> tuple[list[_Equality], list[_Equality]]:
     """Return the conditions whose operands can be join keys, and those whose operands need a conversion."""
     found: list[_Equality] = []
@@ -90,7 +94,7 @@ def _equalities(
         for first, second in ((condition.left, condition.right), (condition.right, condition.left)):
             own, other = names_in(first), names_in(second)
             if own and other and own <= left.shape.columns.keys() and other <= right.shape.columns.keys():
-                is_key = have_equal_keys(scope.check(first).type, scope.check(second).type)
+                is_key = have_equal_keys(scope.check(first).type, scope.check(second).type, semantics)
                 (found if is_key else mismatched).append((condition, first, second))
     return found, mismatched
 
@@ -102,9 +106,10 @@ def _converted(
     condition, first, second = equality
     left, right = scope.check(first).type, scope.check(second).type
     is_time = {left.name, right.name} == {"DATE", "TIMESTAMP"}
-    if not is_time and not (left.is_number and right.is_number):
+    is_untyped = left.name == ANY or (right.name == ANY and not is_lookup)
+    if not is_time and not is_untyped and not (left.is_number and right.is_number):
         raise step.error(condition, f"cannot join {left} with {right}; CAST one of them")
-    common = right if is_lookup else TIMESTAMP if is_time else DOUBLE
+    common = right if is_lookup else TIMESTAMP if is_time else BYTES if BYTES in (left, right) else DOUBLE
 
     def cast(operand: syntax.Expression, type: SqlType) -> syntax.Expression:
         place = {"at": operand.at, "width": operand.width}

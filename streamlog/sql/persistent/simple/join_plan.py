@@ -135,7 +135,7 @@ class JoinPlan:
     def _have_equal_keys(self, pair: _Pair) -> bool:
         left, right = (self.expressions.check(operand).type for operand in pair)
         ignores_scale = self.sides[0].source.semantics == FIRST_SEMANTICS and left.name == right.name
-        return ignores_scale or have_equal_keys(left, right)
+        return ignores_scale or have_equal_keys(left, right, self.sides[0].source.semantics)
 
     def _in_key_order(self, pairs: list[_Pair], number: int) -> list[_Pair]:
         """Sort the terms of an ON condition like a table's key columns, if they name each of those once."""

@@ -1,0 +1,86 @@
+"""Give equal JSON keys one spelling, for the sinks that store a key as text.
+
+A key's fields get the order and spacing of the first key that had those fields, starting with the first record of
+each partition. If all keys of a topic are written alike, they therefore keep their bytes.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog.connectors.running.schema_headers import KeyVersions, key_versions, with_key_versions
+from streamlog.runtime import WARNING, Logger
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import Record
+
+_decode: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+Layout = tuple[list[str], bool]
+"""The order of an object's fields, and whether it has spaces after its separators."""
+
+
+class KeyLayouts:
+    """The layouts of the keys in the topics of one sink."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._cluster = cluster
+        self._layouts: dict[str, dict[frozenset[str], Layout]] = {}
+        self._reported: set[str] = set()
+
+    def aligned(self, records: list[Record]) -> list[Record]:
+        """Return the records, in which a key that is a JSON object has the layout of its topic."""
+        return [
+            self._aligned(record) if record.key and record.key[0] == 0x7B else record for record in records
+        ]
+
+    def _aligned(self, record: Record) -> Record:
+        if record.topic not in self._layouts:
+            self._layouts[record.topic] = self._first_layouts(record.topic)
+        key = _respelled(record.key, self._layouts[record.topic])
+        if key is record.key:
+            return record
+        versions = key_versions(record) or KeyVersions([record.key.decode()])
+        if key.decode() in versions.spellings:
+            return record
+        if record.topic not in self._reported:
+            self._reported.add(record.topic)
+            Logger("streamlog.connectors").log(
+                WARNING,
+                "the keys of %s differ in the order or spacing of their fields. They are written like those of "
+                "the topic's oldest records, as in %s; once those are deleted, a key can get a second spelling",
+                record.topic,
+                key[:100].decode(errors="replace"),
+            )
+        spellings = [*versions.spellings]
+        spellings.insert(spellings.index(record.key.decode()), key.decode())
+        return with_key_versions(record, key, KeyVersions(spellings, versions.added))
+
+    def _first_layouts(self, topic: str) -> dict[frozenset[str], Layout]:
+        layouts: dict[frozenset[str], Layout] = {}
+        first = [record for partition in self._cluster.topic(topic) for record in islice(partition.read(), 1)]
+        for record in sorted(first, key=lambda record: record.timestamp):
+            _respelled(record.key or b"", layouts)
+        return layouts
+
+
+def _respelled(key: bytes, layouts: dict[frozenset[str], Layout]) -> bytes:
+    """Return JSON with its objects in their known layouts, and note new ones. If it has them, return `key` itself."""
+    if key[:1] != b"{":
+        return key
+    try:
+        fields = _decode(key)
+        own = list(fields), key.find(b'":') == key.find(b'": ')
+        layout = names, is_spaced = layouts.setdefault(frozenset(fields), own)
+        if layout == own and key.find(b"{", 1) < 0:
+            return key
+        values = {name: _respelled(bytes(fields[name]), layouts) for name in names}
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return key
+    if layout == own and all(values[name] == bytes(fields[name]) for name in names):
+        return key
+    comma, colon = (b", ", b": ") if is_spaced else (b",", b":")
+    return b"{%b}" % comma.join(msgspec.json.encode(name) + colon + values[name] for name in names)

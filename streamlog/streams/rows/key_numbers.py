@@ -1,0 +1,40 @@
+"""Warn about computed keys in which equal numbers can have different bytes, such as 1 and 1.0."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from streamlog.runtime import WARNING, Logger
+from streamlog.streams.rows.batch import types_in
+from streamlog.values.spellings import NumberSpellings
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
+
+
+class KeyNumbers:
+    """Watches the keys that one step computes in all its tasks, and warns at most once."""
+
+    def __init__(self, step: str, program: Program | None) -> None:
+        """SQL passes no `program`. It watches its own expressions, so the steps of a query are not watched."""
+        self._step, self._program = step, program
+        self._spellings: NumberSpellings | None = NumberSpellings(types_in)
+
+    def check(self, keys: Sequence[Any]) -> None:
+        """Add the keys of some rows."""
+        spellings, program = self._spellings, self._program
+        if spellings is None or (program is not None and program.is_query):
+            return
+        if pair := spellings.conflict(keys):
+            self._spellings = None
+            Logger("streamlog.streams").log(
+                WARNING,
+                "the keys of %s have numbers such as %r and %r. Equal numbers of different types or scales can "
+                "be different keys. %s",
+                self._step,
+                *pair,
+                "CAST them to a DECIMAL with a scale"
+                if program is None
+                else "Convert them to one type and scale, for example with float() or Decimal.quantize()",
+            )

@@ -1,0 +1,119 @@
+"""The spellings of equal keys: in the versions of a schema, and with numbers such as 1 and 1.0."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from decimal import Decimal
+from typing import Any, Final
+
+from streamlog.values.identity import identity
+from streamlog.values.numbers import EXACT, PRECISION_MAX, trimmed
+from streamlog.values.shapes import ANY, Convert, TypeShape, conversion
+
+NOT_HELD: Final = object()
+"""The result for a key that another version of its schema cannot hold."""
+
+
+def respelling(source: TypeShape, target: TypeShape) -> Convert:
+    """Return a function that returns a key as another version would have written it, or else `NOT_HELD`."""
+    there, back, own = conversion(source, target), conversion(target, source), conversion(source, source)
+    has_numbers = target.contains("decimal", "double") or source.contains("decimal", "double")
+    if source == target and not has_numbers:
+        return own or (lambda key: key)
+
+    def respell(key: Any) -> Any:
+        other = key if there is None else there(key)
+        if source != target:
+            again, wanted = other if back is None else back(other), key if own is None else own(key)
+            if identity(_without_nulls(again)) != identity(_without_nulls(wanted)):
+                return NOT_HELD
+        return _numbers_as(other, target) if has_numbers else other
+
+    return respell
+
+
+def _without_nulls(value: Any) -> Any:
+    """Remove null fields, which a conversion adds for the optional properties that a JSON object lacks."""
+    if not isinstance(value, dict):
+        return value
+    return {name: _without_nulls(item) for name, item in value.items() if item is not None}
+
+
+def _numbers_as(value: Any, shape: TypeShape) -> Any:
+    """Spell the numbers within a value as a shape does, if that leaves them equal."""
+    if isinstance(value, dict):
+        shapes = {field.name: field.shape for field in shape.fields}
+        return {
+            name: _numbers_as(item, shape.element or shapes.get(name, ANY)) for name, item in value.items()
+        }
+    if isinstance(value, list):
+        return [_numbers_as(item, shape.element or ANY) for item in value]
+    if type(value) not in (int, float, Decimal) or shape.kind == "any":
+        return value
+    found = trimmed(value)
+    if shape.kind == "double":
+        found = float(found) if abs(found) < 1e308 else value
+    elif shape.kind != "decimal":
+        found = int(found) if abs(found) < 1e308 else value
+    elif type(value) is Decimal and shape.scale is not None and abs(value.adjusted()) < PRECISION_MAX // 2:
+        found = value.quantize(Decimal(1).scaleb(-shape.scale), context=EXACT)
+    return found if found == value else value
+
+
+class NumberSpellings:
+    """Detects computed keys whose numbers are spelled so that equal ones can have different bytes.
+
+    The spelling of a computed key is part of the output and of stored state, so it cannot be normalized.
+    """
+
+    def __init__(self, types_in: Callable[[Sequence[Any]], set[type]]) -> None:
+        """`types_in` returns the types of the values in a column."""
+        self._types_in = types_in
+        self._examples: dict[tuple[Any, ...], dict[str, Any]] = {}
+        """For each position within a key, a number of each spelling that has been seen there."""
+
+    def conflict(self, keys: Sequence[Any], position: tuple[Any, ...] = ()) -> tuple[Any, Any] | None:
+        """Add keys, and return two numbers with conflicting spellings if there have been any."""
+        kinds = self._types_in(keys)
+        for kind in kinds & {tuple, list, dict}:
+            some = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
+            for step, column in _columns(some, kind):
+                if found := self.conflict(column, (*position, step)):
+                    return found
+        if kinds.isdisjoint((int, float, Decimal)):
+            return None
+        seen = self._examples.setdefault(position, {})
+        if int in kinds and "integer" not in seen:
+            seen["integer"] = next(key for key in keys if type(key) is int)
+        if float in kinds and "whole" not in seen:
+            floats = [key for key in keys if type(key) is float]
+            seen["float"] = floats[0]
+            if (whole := next(filter(float.is_integer, floats), None)) is not None:
+                seen["whole"] = whole
+        for number in (key for key in keys if type(key) is Decimal) if Decimal in kinds else ():
+            _note_decimal(seen, number)
+        pairs = [("integer", "whole"), ("integer", "shortest"), ("float", "shortest")]
+        if "padded" in seen and _scale(seen["padded"]) > _scale(seen["shortest"]):
+            pairs.append(("shortest", "padded"))
+        return next(((seen[one], seen[other]) for one, other in pairs if one in seen and other in seen), None)
+
+
+def _columns(keys: Sequence[Any], kind: type) -> Iterable[tuple[Any, Sequence[Any]]]:
+    if kind is dict:
+        return [(name, [key.get(name) for key in keys]) for name in set().union(*keys)]
+    return enumerate(zip(*keys, strict=False))
+
+
+def _scale(number: Decimal) -> int:
+    return -int(number.as_tuple().exponent)
+
+
+def _note_decimal(seen: dict[str, Any], number: Decimal) -> None:
+    """Keep the decimal with the smallest scale, and the one with the largest that ends in a zero."""
+    if not number.is_finite():
+        return
+    _, digits, exponent = number.as_tuple()
+    if "shortest" not in seen or not number.same_quantum(seen["shortest"]):
+        seen["shortest"] = min(seen.get("shortest", number), number, key=_scale)
+    if not digits[-1] and ("padded" not in seen or -int(exponent) > _scale(seen["padded"])):
+        seen["padded"] = number

@@ -1,0 +1,56 @@
+"""The cells of the table that are not exact, and the error or warning of each."""
+
+from typing import Any, NamedTuple
+
+from tests.values.oracles import Sample
+
+
+class Inexact(NamedTuple):
+    """Some cells. `types`, `paths` and `formats` are lists of names, and no `formats` means all of them.
+
+    `effect` is one of:
+        error       the path fails
+        rejected    the records with the `lost` values do not arrive
+        null        the values that Python cannot represent arrive as null
+        text        the values arrive exactly, but as text
+        spelling    equal keys may remain apart
+    """
+
+    types: str
+    paths: str
+    effect: str
+    message: str
+    formats: str = ""
+    lost: tuple[Any, ...] = ()
+
+    def covers(self, sample: Sample, path: str) -> bool:
+        format = sample.topic.removesuffix(f"_{sample.type}")
+        names = (sample.type, self.types), (path, self.paths), (format, self.formats or format)
+        return all(name in listed.split() for name, listed in names)
+
+
+AVRO, JSON_SCHEMA = "avro avro_bare", "json_schema json_schema_bare"
+SQL = "pull_query persistent_stream persistent_groups sql_arrow pandas sql_command"
+DATABASES = "sqlite postgresql mariadb"
+SPELLING = "Equal numbers of different types or scales"
+
+# fmt: off
+INEXACT = [
+    Inexact("far_timestamp", SQL, "null", "became NULL in column"),
+    Inexact("far_timestamp", "arrow", "null", "outside Python's range"),
+    Inexact("far_timestamp", f"parquet {DATABASES}", "null", "outside the years 1 to 9999"),
+    Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow"),
+    Inexact("union", "arrow", "error", "cannot be converted to Arrow", "json"),
+    Inexact("huge_integer", "parquet", "text", "has become text", JSON_SCHEMA),
+    Inexact("huge_integer", "parquet", "rejected", "is int64 here", "json", (2**64 + 1, -(10**30) - 1)),
+    Inexact("union far_timestamp", "sql_arrow", "text", "has become text"),
+    Inexact("union", "persistent_stream", "error", "needs an exact type", AVRO),
+    Inexact("non_finite wide_decimal", "mariadb", "text", "has become text"),
+    Inexact("nul_character", "postgresql", "rejected", "cannot contain NUL", lost=("a\0b",)),
+    Inexact("null", DATABASES, "rejected", "has no value for", lost=(None,)),
+    Inexact("string bytes", "search", "rejected", "a document ID must have", "avro_bare json_schema_bare", ("", b"")),
+    Inexact("int_to_double decimal", "streams_state", "spelling", SPELLING, AVRO),
+    Inexact("decimal", "streams_state", "spelling", SPELLING, JSON_SCHEMA),
+    Inexact("decimal wide_decimal", "streams_state persistent_groups", "spelling", SPELLING, "protobuf"),
+]
+# fmt: on

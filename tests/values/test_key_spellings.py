@@ -1,0 +1,110 @@
+"""Equal keys that are spelled differently are one key, or cause a warning."""
+
+import json
+from decimal import Decimal
+from math import inf, nan
+
+import pyarrow.parquet
+import pytest
+
+import streamlog
+from streamlog import Streams, connectors, serde
+from streamlog.values.keys import written_key
+from streamlog.values.spellings import NumberSpellings
+from tests.connectors.http_server import serving
+from tests.schemas.samples import CITY, ID, field, record, rows
+
+SEVEN, HALF, PADDED = Decimal(7), Decimal("7.5"), Decimal("7.50")
+
+
+@pytest.fixture
+def cluster():
+    with streamlog.open(":memory:", sync="off") as opened:
+        opened.create_topic("t", partitions=2)
+        yield opened
+
+
+def send(cluster, key, partition, key_serializer=None):
+    with cluster.producer(key_serializer=key_serializer, value_serializer="json") as producer:
+        producer.send("t", {"n": partition}, key, partition=partition)
+
+
+@pytest.mark.parametrize(
+    ("batches", "conflict"),
+    [
+        ([[1], [2.0]], (1, 2.0)),
+        ([[("a", {"n": 1})], [("b", {"n": 1.0})]], (1, 1.0)),
+        ([[PADDED], [HALF]], (HALF, PADDED)),
+        ([[7, SEVEN]], (7, SEVEN)),
+        ([[1, 2.5, "x", None]], None),
+        ([[1.0, 2.5]], None),
+        ([[(1, 1.0)]], None),
+        ([[PADDED, Decimal("7.25")]], None),
+        ([[SEVEN, HALF, Decimal("7.25")]], None),
+    ],
+)
+def test_conflicting_spellings_of_numbers(batches, conflict):
+    spellings = NumberSpellings(lambda column: set(map(type, column)))
+    assert repr([spellings.conflict(keys) for keys in batches][-1]) == repr(conflict)
+
+
+@pytest.mark.parametrize("step", ["rekey", "count", "top"])
+def test_step_warns_once_about_such_keys(cluster, caplog, step):
+    for partition in (0, 1, 1):
+        send(cluster, None, partition)
+    app = Streams(cluster, "app")
+    stream, key = app.stream("t", value="json"), lambda value: [1, 1.0][value["n"]]
+    if step == "rekey":
+        stream.rekey(key).to("out")
+    elif step == "count":
+        stream.group_by(key).count("n")
+    else:
+        stream.group_by(key).top(1, by=streamlog.col.n).to("out")
+    app.run(stop_at_end=True)
+    assert caplog.text.count("numbers such as 1 and 1.0") == 1
+
+
+def test_non_finite_keys_differ_from_each_other_and_from_null():
+    keys = [nan, -inf, [inf, None], 1.0]
+    assert list(map(written_key, keys)) == [b"NaN", b"-Infinity", b'["Infinity",null]', b"1.0"]
+
+
+@pytest.mark.parametrize("other", [b'{"a":{"x":1,"y":2},"b":"z"}', b'{"b": "z", "a": {"x": 1, "y": 2}}'])
+def test_sinks_have_one_spelling_of_a_json_key_across_restarts(cluster, tmp_path, caplog, other):
+    first = b'{"b": "z", "a": {"y": 2, "x": 1}}'
+    with serving(lambda request: (200, {}, b'{"errors":false}')) as server:
+        for key in (first, other):
+            send(cluster, key, 1)
+            with connectors.Worker(cluster) as worker:
+                worker.sink("search", connectors.search(server.url), "t")
+                worker.sink("lake", connectors.parquet(tmp_path), "t")
+                worker.run(stop_at_end=True)
+            assert caplog.text.count("differ in the order or spacing") == 2 * (key == other)
+    lines = map(json.loads, b"".join(server.bodies).splitlines())
+    actions = [
+        (verb, line[verb]["_id"].encode()) for line in lines for verb in line.keys() & {"index", "delete"}
+    ]
+    assert actions == [("index", first), ("index", first), ("delete", other)]
+    assert pyarrow.parquet.read_table(tmp_path)["key"].to_pylist() == [first.decode()] * 2
+
+
+def test_persistent_groups_of_an_undeclared_key_survive_a_new_version(tmp_path):
+    versions = [record(ID), record(ID, CITY), record(ID, CITY, field("floor", "int", default=0))]
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        cluster.create_topic("t", partitions=2)
+        for partition, schema in enumerate(versions[:2]):
+            send(cluster, {"id": 7}, partition, serde.avro(schema))
+        cluster.sql("CREATE TABLE counts AS SELECT key AS k, COUNT(*) AS n FROM t GROUP BY key")
+        assert rows(cluster, "SELECT k, n FROM counts") == [({"id": 7, "city": "Oulu"}, 2)]
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        for floor in (0, 3):
+            send(cluster, {"id": 7, "floor": floor}, 0, serde.avro(versions[2]))
+        assert rows(cluster, "SELECT k, n FROM counts ORDER BY n") == [
+            ({"id": 7, "city": "Oulu", "floor": 3}, 1),
+            ({"id": 7, "city": "Oulu"}, 3),
+        ]
+
+
+def test_bare_avro_bytes_give_a_warning(cluster):
+    with pytest.warns(UserWarning, match="with its length"):
+        send(cluster, b"abc", 0, serde.avro(bytes))
