@@ -150,10 +150,11 @@ def typed_keys(request, cluster):
         value_serializer=serde.avro(record({"name": "customer", "type": type}))
     ) as producer:
         for number, key in enumerate(keys):
-            producer.send("orders", {"customer": key}, key=str(number), timestamp=2_000)
+            producer.send("orders", {"customer": key}, key=b"%d" % number, timestamp=2_000)
     return format, keys
 
 
+@pytest.mark.filterwarnings("ignore:streamlog reads and writes the Avro schema")
 def test_computed_keys_regain_the_type_of_a_schema(cluster, typed_keys):
     format, keys = typed_keys
     app, by_key, by_field = Streams(cluster, "shop"), [], []
@@ -181,6 +182,7 @@ def test_computed_keys_regain_the_type_of_a_schema(cluster, typed_keys):
         ),
     ],
 )
+@pytest.mark.filterwarnings("ignore:streamlog reads and writes the Avro schema")
 def test_persistent_query_keeps_the_keys_of_an_undeclared_topic(cluster, typed_keys, kind, query):
     expected = sorted(map(tuple, cluster.sql(query)))
     cluster.sql(f"CREATE {kind} result AS {query}")
@@ -204,7 +206,7 @@ def test_delimited_keys_tell_an_empty_string_from_null(cluster):
     cluster.sql("CREATE STREAM s (a STRING, b STRING) WITH (partitions=2)")
     rows = [("", 'x,"y"'), (None, 'x,"y"'), ('x,"y"', ""), ('x,"y"', None)]
     for row in rows:
-        cluster.sql("INSERT INTO s VALUES (?, ?)", row)
+        cluster.sql("INSERT INTO s VALUES (?, ?)", *row)
     options = "WITH (key_format='DELIMITED', semantics='standard')"
     cluster.sql(f"CREATE TABLE t {options} AS SELECT a, b, COUNT(*) AS n FROM s GROUP BY a, b")
     assert set(map(tuple, cluster.sql("SELECT a, b FROM t"))) == set(rows)
