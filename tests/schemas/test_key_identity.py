@@ -168,7 +168,8 @@ def test_computed_keys_regain_the_type_of_a_schema(cluster, typed_keys):
     orders.rekey(col.customer).to("rekeyed", key=format)
     app.run(stop_at_end=True)
     assert sorted(by_key) == sorted(by_field) == list(range(len(keys)))
-    with cluster.consumer("rekeyed", key_deserializer="schema", stop_at_end=True) as consumer:
+    group = cluster.consumer_group("check", ["rekeyed"])
+    with group.consumer(key_deserializer="schema", stop_at_end=True) as consumer:
         assert sorted(record.key for record in consumer) == sorted(keys)
 
 
