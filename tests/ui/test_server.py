@@ -176,7 +176,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.connectors"] = connectors.__all__
     public["streamlog.core.group.lag"] = ["partition_lag", "partitions_read"]  # a rule without state or I/O
     public["streamlog.values.times"] = ["EPOCH", "epoch_ms", "timestamp_of"]  # likewise
-    public["streamlog.files.json_numbers"] = ["with_finite_numbers"]  # likewise
+    public["streamlog.values.numbers"] = ["with_finite_numbers"]  # likewise
     checked = 0
     for file in UI.rglob("*.py"):
         tree = ast.parse(file.read_text())

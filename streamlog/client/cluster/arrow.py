@@ -14,7 +14,6 @@ Invariants:
 
 from __future__ import annotations
 
-import json
 import warnings
 from bisect import bisect_left
 from collections import deque
@@ -32,6 +31,7 @@ from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.record import Headers, TopicPartition
+from streamlog.values.numbers import DECODER
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -293,7 +293,7 @@ class TopicView:
 
     def _warn_of_rounding(self, documents: list[bytes], parsed: list[Any]) -> None:
         """Warn if an integer has changed, which happens in a column that also has fractions or exceeds int64."""
-        pairs = list(zip(map(json.loads, documents), parsed, strict=True))
+        pairs = list(zip(map(DECODER.decode, documents), parsed, strict=True))
         while pairs and not self._has_rounded:
             given, found = pairs.pop()
             if isinstance(given, dict):

@@ -7,13 +7,13 @@ flushed and not closed, because the application's hooks may follow.
 from __future__ import annotations
 
 import sys
-import threading
 import weakref
 from collections.abc import Callable
 from typing import Any, Final, Protocol
 
 from streamlog.client.cluster.registry import registry
 from streamlog.runtime import call_all, forks
+from streamlog.runtime.last_thread import call_after_other_threads
 
 
 class Queue(Protocol):
@@ -46,14 +46,7 @@ class WorkerExit:
             uwsgi.atexit = self._uwsgi_hook = lambda: call_all([*filter(None, [previous]), self._flush])
 
     def _after_target(self) -> None:
-        # Some Python versions wait for the worker's threads only after this hook.
-        if _other_threads():
-            threading.Thread(target=self._after_threads, name="streamlog-worker-exit", daemon=False).start()
-        self._flush()
-
-    def _after_threads(self) -> None:
-        while threads := _other_threads():
-            threads[0].join()
+        call_after_other_threads(self._flush)  # some Python versions wait for them only after this hook
         self._flush()
 
     def _flush(self) -> None:
@@ -68,16 +61,6 @@ class WorkerExit:
                 *(producer.flush for producer in producers if producer.pending_records),
             ]
         )
-
-
-def _other_threads() -> list[threading.Thread]:
-    """Return the threads that Python waits for at exit."""
-    excluded = (threading.current_thread(), threading.main_thread())
-    return [
-        thread
-        for thread in threading.enumerate()
-        if not thread.daemon and thread.is_alive() and thread not in excluded
-    ]
 
 
 worker_exit: Final = WorkerExit()
