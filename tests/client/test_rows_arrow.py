@@ -73,9 +73,11 @@ def test_values_beyond_the_inferred_type_are_kept(cluster):
         '{"mixed":1,"big":1,"o":{"a":1}}',
         '{"mixed":"x","big":99999999999999999999,"o":{"b":2}}',
     )
-    assert cluster.sql("SELECT * FROM u").arrow().to_pydict() == {
+    with pytest.warns(UserWarning, match="has become text"):
+        table = cluster.sql("SELECT * FROM u").arrow()
+    assert table.to_pydict() == {
         "mixed": ["1", "x"],
-        "big": ["1", "99999999999999999999"],
+        "big": [1, 99999999999999999999],
         "o": [{"a": 1, "b": None}, {"a": None, "b": 2}],
     }
     write(cluster, "late", *['{"n":1}'] * 1_100, '{"n":1.5}')
