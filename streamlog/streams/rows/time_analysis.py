@@ -34,6 +34,7 @@ class Lineage(NamedTuple):
         is_driven: Whether a source that drives time is among the origins, in this task or an earlier one.
         held: Those of `topics` whose results an earlier step holds back until their own time advances. They
             are not skipped when they are idle, because those results would then be late.
+        holds_results: Whether an earlier step holds records back, if only until its watermark reaches them.
     """
 
     topics: frozenset[str]
@@ -45,6 +46,7 @@ class Lineage(NamedTuple):
     drivers: frozenset[str] = frozenset()
     is_driven: bool = False
     held: frozenset[str] = frozenset()
+    holds_results: bool = False
 
     @property
     def has_watermark(self) -> bool:
@@ -168,7 +170,8 @@ class Timing:
             self.lineages[node] = lineage
             outputs[node] = lineage._replace(
                 delay_ms=lineage.delay_ms + node.delay_ms,
-                is_mixed=lineage.is_mixed or (node.meets and node.delay_ms > 0),
+                holds_results=lineage.holds_results or node.holds_results,
+                is_mixed=lineage.is_mixed or (node.meets and node.holds_results),
                 is_retimed=lineage.is_retimed or node.kind in (PROCESS, EVERY, CLOCK),
                 is_foreign=lineage.is_foreign or node.kind in (EVERY, CLOCK),
             )
@@ -182,9 +185,9 @@ class Timing:
                 for name, clock in self.links.clocks.items():
                     self.outputs[name] = lineage._replace(is_retimed=lineage.is_retimed or bool(clock.rule))
                 self._require_watermark(lineage)
-                if any(other.delay_ms for other in nodes):  # readers wait for the results that it releases
+                if any(other.holds_results for other in nodes):  # readers wait for those that it releases
                     self.holding.add(node)
-            if node.delay_ms or node in self.holding:
+            if node.holds_results or node in self.holding:
                 self.holding.update((node, *node.time_parents))
             if node.has_stream_time and lineage.has_watermark:
                 self._require_watermark(lineage)
@@ -235,6 +238,7 @@ def _combined(lineages: Iterable[Lineage]) -> Lineage:
             first.drivers | other.drivers,
             first.is_driven or other.is_driven,
             _held(first, topics) | _held(other, topics),
+            first.holds_results or other.holds_results,
         )
     return first
 

@@ -140,6 +140,8 @@ class Node:
         """Whether it reads the values of its rows or, unless it is a source, passes them on."""
         self.delay_ms = delay_ms
         """The longest stream time for which it holds a result back."""
+        self.holds_results = delay_ms > 0
+        """Whether results wait for stream time. Even without a delay, they can wait for the watermark."""
         self.modifies = modifies
         """Whether it gives its first parent's values to a function that may change them; see `tasks/ownership.py`."""
         self.shares = not self.passes >= ALL if shares is None else shares

@@ -79,7 +79,7 @@ class Scheduler:
         lineages = {topic: lineage for topic, lineage in self._senders.items() if topic in timing.watermarked}
         return {
             topic: {
-                name: Route(lineage.delay_ms, lineage.is_retimed or lineage.is_foreign)
+                name: Route(lineage.delay_ms, lineage.is_retimed or lineage.is_foreign, lineage.holds_results)
                 for name, lineage in (lineages | timing.outputs).items()
                 if topic in lineage.topics
             }

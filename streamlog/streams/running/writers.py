@@ -186,7 +186,12 @@ def _senders(states: Mapping[TopicPartition, PartitionState], clock: str) -> dic
     for tp, state in states.items():
         for name, route in (state.progress.routes or {}).items():
             topics = senders[name].topics if name in senders else frozenset()
-            senders[name] = Lineage(topics | {tp.topic}, delay_ms=route.delay_ms, is_retimed=route.is_retimed)
+            senders[name] = Lineage(
+                topics | {tp.topic},
+                delay_ms=route.delay_ms,
+                is_retimed=route.is_retimed,
+                holds_results=route.holds_results or route.delay_ms > 0,
+            )
     unknown = {tp.topic for tp in states}
     if clock in senders:
         unknown -= {tp.topic for tp, state in states.items() if state.progress.routes is not None}

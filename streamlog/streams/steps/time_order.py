@@ -112,4 +112,5 @@ def in_time_order(rows: KeyedInput, store: str, grace_ms: int, waits_for_ties: b
         is_table=False,
         delay_ms=grace_ms + waits_for_ties,
     )
+    node.holds_results = True
     return rows._replace(node=node)

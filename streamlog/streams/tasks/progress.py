@@ -50,6 +50,7 @@ class Route(msgspec.Struct, frozen=True, array_like=True):
 
     delay_ms: int
     is_retimed: bool
+    holds_results: bool = False
 
 
 class Progress(msgspec.Struct, frozen=True, omit_defaults=True):

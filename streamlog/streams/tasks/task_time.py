@@ -51,7 +51,7 @@ class TrackedTime:
             watermark_ms = self.watermark.advance(inputs, wall_ms, timeouts.of(self.is_holding))
             limit_ms = max(time.end_limit_ms, watermark_ms - lineage.delay_ms)
             # Inputs that are merged by time cannot overtake one another within a batch. Other records can.
-            time.limit_ms = time.end_limit_ms if lineage.moves or lineage.delay_ms else limit_ms
+            time.limit_ms = time.end_limit_ms if lineage.moves or lineage.holds_results else limit_ms
             time.end_limit_ms = limit_ms
             self.ceiling_ms = (
                 limit_ms if any(channel.time_ms > watermark_ms for channel in inputs) else UNLIMITED
@@ -77,7 +77,7 @@ class TaskTime:
         self.input_ms: dict[str, int] = {}
         self.committed_input_ms: dict[str, int] = {}
         self._outputs = [
-            (timing.links.clocks[name], self.track(name, StreamTime(), lineage, lineage.delay_ms > 0))
+            (timing.links.clocks[name], self.track(name, StreamTime(), lineage, lineage.holds_results))
             for name, lineage in timing.outputs.items()
             if not lineage.topics.isdisjoint(plan.sources)
         ]

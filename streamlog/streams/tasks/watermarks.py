@@ -200,7 +200,7 @@ class Upstream:
         # In a chain, a task may be stopped before its watermark has caught up, or it may have no records
         # while others do. It must then hold readers back only if it can have results left to write.
         is_chained = self._is_other or not lineage.topics.isdisjoint(self._others)
-        can_hold = lineage.delay_ms > 0 or not is_chained
+        can_hold = lineage.holds_results or not is_chained
         inputs = [self.input(name, state, can_hold) for name, state in partitions]
         is_lagging = any(channel.is_lagging for channel in inputs)
         ceiling_ms = min(channel.ceiling_ms for channel in inputs)

@@ -350,6 +350,7 @@ def add_join(
         shares=not joiner.modifies,
         arguments=arguments,
     )
+    node.holds_results = any(side.reach_ms is not None for side in sides)
     node.has_stream_time = any(side.lifetime.is_limited for side in sides)
     return program.add(node)
 

@@ -79,3 +79,14 @@ def test_wrapped_projection_of_a_table_is_current_after_every_write(cluster, mon
         assert bag(cluster, "SELECT * FROM result") == {
             (key, row["n"]): 1 for key, row in latest.items() if row
         }
+
+
+@pytest.mark.parametrize("partition_by", ["", "PARTITION BY id"])
+def test_over_without_a_grace_period_does_not_wait_for_an_empty_partition(cluster, partition_by):
+    cluster.sql(f"""
+        CREATE STREAM sums AS SELECT SUM(ms) OVER ({partition_by} ORDER BY rowtime ROWS 1 PRECEDING) AS n FROM clicks;
+        CREATE STREAM previous AS SELECT LAG(n) OVER (ORDER BY rowtime) AS n FROM sums;
+        INSERT INTO clicks (id, ms, rowtime) VALUES ('ann', 1, 1000), ('ann', 2, 2000), ('ann', 4, 3000)
+    """)
+    assert bag(cluster, "SELECT n FROM sums") == {(1,): 1, (3,): 1, (6,): 1}
+    assert bag(cluster, "SELECT n FROM previous") == {(None,): 1, (1,): 1, (3,): 1}
