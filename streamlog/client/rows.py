@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Iterator, Sequence
 from datetime import datetime, timedelta
+from functools import cache
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, overload
 
@@ -19,6 +21,7 @@ _EXAMPLES: Final = {
     "INTERVAL": timedelta(),
 }  # fmt: skip
 """A value of each SQL type for which pandas has a dtype."""
+_POLARS_CONSTRUCTORS: Final = "polars._utils.construction.dataframe"
 
 
 class ResultWarning(msgspec.Struct, frozen=True):
@@ -143,6 +146,8 @@ class Rows(Sequence[Row]):
         return len(self._values)
 
     def __iter__(self) -> Iterator[Row]:
+        if _POLARS_CONSTRUCTORS in sys.modules:
+            _register_with_polars()
         columns = self.columns
         return (Row(columns, values) for values in self._values)
 
@@ -158,11 +163,13 @@ class Rows(Sequence[Row]):
         return Row(self.columns, self._values[key])
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
-        """Export the rows through the Arrow PyCapsule interface, which DuckDB and polars use. See `arrow`."""
-        return self.arrow().__arrow_c_stream__(requested_schema)
+        """Export the rows through the Arrow PyCapsule interface, with their declared types."""
+        return self._table(is_strict=True).__arrow_c_stream__(requested_schema)
 
     def arrow(self) -> Any:
-        """Convert the rows to an Arrow table whose columns have the declared types, even if it is empty.
+        """Convert the rows to an Arrow table with the types of their values, or the declared ones where there are none.
+
+        Integers are `int64` and maps are structs. `pyarrow.table(rows)` gives exactly the declared types.
 
         Returns:
             A `pyarrow.Table`.
@@ -170,10 +177,15 @@ class Rows(Sequence[Row]):
         Raises:
             UnsupportedOperationError: pyarrow is not installed, or this is a push query.
         """
+        return self._table(is_strict=False)
+
+    def _table(self, is_strict: bool) -> Any:
         from streamlog.client.rows_arrow import array_of
 
-        arrow = _imported("pyarrow", "arrow()")
-        arrays = [array_of(arrow, *pair) for pair in zip(self._by_column(), self.types, strict=True)]
+        arrow = _imported("pyarrow", "conversion to Arrow" if is_strict else "arrow()")
+        arrays = [
+            array_of(arrow, *pair, is_strict) for pair in zip(self._by_column(), self.types, strict=True)
+        ]
         return arrow.table(arrays, names=list(self.columns))
 
     def df(self) -> Any:
@@ -197,6 +209,28 @@ class Rows(Sequence[Row]):
         if not self._values:
             return [[] for _ in self.columns]
         return [list(column) for column in zip(*self._values, strict=True)]
+
+
+@cache
+def _register_with_polars() -> None:
+    """Make `polars.DataFrame(rows)` read a result through Arrow.
+
+    polars ignores the Arrow interface of a `Sequence`, and dispatches on the type of its first element instead. It has
+    no public way to add a type, so without this private one, only `polars.from_dataframe` works.
+    """
+    polars, dispatcher = (
+        sys.modules["polars"],
+        getattr(sys.modules[_POLARS_CONSTRUCTORS], "_sequence_to_pydf_dispatcher", None),
+    )
+
+    def frame_of(first: Row, data: Sequence[Row], schema: Any, **options: Any) -> Any:
+        rows = data if isinstance(data, Rows) else Rows(first._columns, list(map(tuple, data)))
+        return polars.DataFrame(
+            rows._table(is_strict=True), schema, schema_overrides=options.get("schema_overrides")
+        )._df
+
+    if dispatcher is not None:
+        dispatcher.register(Row, frame_of)
 
 
 def _series(pandas: Any, values: list[Any], declared: ColumnType | None) -> Any:

@@ -2,6 +2,10 @@
 
 The values of an undeclared column need not have the type that was inferred for it. Arrow then chooses the type, and
 if the values have none in common, they become strings, with a warning.
+
+`Rows.arrow` keeps the types that Arrow infers from Python's values, on which programs rely: arithmetic wraps around
+sooner in int32, and a map is not read back as a dict. There the declared types only apply where values are missing,
+and to the precision of decimals.
 """
 
 from __future__ import annotations
@@ -50,16 +54,15 @@ class ColumnType(Protocol):
     def may_overflow(self) -> bool: ...
 
 
-def array_of(arrow: Any, values: list[Any], declared: ColumnType | None) -> Any:
-    """Build an array with the `pyarrow` module `arrow`."""
+def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_strict: bool) -> Any:
+    """Build an array with the `pyarrow` module `arrow`. Unless `is_strict`, inferred types take precedence."""
     invalid = (arrow.ArrowException, OverflowError, TypeError)
-    if (
-        declared is not None and declared.name == "DOUBLE"
-    ):  # The average of DECIMAL values is exact until here.
+    if is_strict and declared is not None and declared.name == "DOUBLE":
+        # The average of DECIMAL values is exact until here.
         values = [float(value) if type(value) is Decimal else value for value in values]
     if not _is_mixed(values):
         with suppress(*invalid):
-            return arrow.array(values, _arrow_type(arrow, values, declared))
+            return arrow.array(values, _arrow_type(arrow, values, declared, is_strict))
         with suppress(*invalid):
             return arrow.array(values)
         with suppress(*invalid):  # integers of more than 63 bits
@@ -90,13 +93,15 @@ def _with_decimals(value: Any) -> Any:
     return Decimal(value) if type(value) is int else value
 
 
-def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None) -> Any:
+def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None, is_strict: bool) -> Any:
     """Return the Arrow type for a declared type, or the one that Arrow infers if the values are of another."""
     present = [value for value in values if value is not None]
     kinds = set(map(type, present))
-    if declared is None:
+    if declared is None or (present and not is_strict and declared.name in (*_SCALARS, "MAP")):
         return arrow.array(present).type
-    name = "BIGINT" if declared.may_overflow else declared.name
+    name = (
+        "BIGINT" if declared.may_overflow or (declared.name == "INTEGER" and not is_strict) else declared.name
+    )
     if name in _SCALARS and kinds <= _SCALARS[name][1]:
         return arrow.type_for_alias(_SCALARS[name][0])
     if name == "DECIMAL" and kinds <= {int, Decimal} and (declared.precision is not None or not present):
@@ -104,14 +109,16 @@ def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None) -> A
             min(declared.precision or _DIGITS_MAX, _DIGITS_MAX), min(declared.scale or 0, _DIGITS_MAX)
         )
     if name == "ARRAY" and kinds <= {list}:
-        return arrow.list_(_arrow_type(arrow, list(chain.from_iterable(present)), declared.element))
+        return arrow.list_(
+            _arrow_type(arrow, list(chain.from_iterable(present)), declared.element, is_strict)
+        )
     if name == "MAP" and kinds <= {dict}:
         keys, items = list(chain.from_iterable(present)), list(chain.from_iterable(map(dict.values, present)))
         key_type = arrow.array(keys).type if keys else arrow.string()
-        return arrow.map_(key_type, _arrow_type(arrow, items, declared.element))
+        return arrow.map_(key_type, _arrow_type(arrow, items, declared.element, is_strict))
     if declared.fields and kinds <= {dict} and set().union(*present) <= dict(declared.fields).keys():
         return arrow.struct(
-            (field, _arrow_type(arrow, [value.get(field) for value in present], type))
+            (field, _arrow_type(arrow, [value.get(field) for value in present], type, is_strict))
             for field, type in declared.fields
         )
     return arrow.array(present).type

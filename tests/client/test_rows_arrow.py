@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import pytest
 
 from streamlog.errors import UnsupportedOperationError
@@ -58,6 +60,31 @@ def test_duckdb_and_polars_read_a_result(cluster, lowest):
     frame = polars.from_dataframe(rows)
     assert frame.drop("m").rows() == [tuple(row)[:11] + tuple(row)[12:] for row in rows]
     assert frame.schema["d"] == polars.Decimal(6, 2)
+
+
+def test_polars_constructor_reads_a_result(cluster):
+    polars = pytest.importorskip("polars")
+    rows = cluster.sql("SELECT * FROM t ORDER BY i DESC")
+    frame, expected = polars.DataFrame(rows), polars.from_dataframe(rows)
+    assert frame.schema == expected.schema and frame.rows() == expected.rows()
+    assert isinstance(rows, Sequence)
+    rows = cluster.sql("SELECT i, s FROM t ORDER BY i")
+    assert polars.DataFrame(list(rows)).to_dicts() == [{"i": 1, "s": "a"}, {"i": 2, "s": None}]
+    assert polars.DataFrame(rows, schema=["n", "t"], orient="row").to_dicts()[0] == {"n": 1, "t": "a"}
+
+
+def test_arrow_method_keeps_the_types_of_the_values(cluster):
+    for query in (
+        "SELECT * FROM t WHERE i = 1",
+        "SELECT AVG(d) AS mean, ARRAY[MAP('a' := MAX(i))] AS maps FROM t",
+    ):
+        rows = cluster.sql(query)
+        assert rows.arrow().to_pylist() == [row._asdict() for row in rows]
+    full, empty = (cluster.sql("SELECT i, d, a, r FROM t WHERE i = ?", i).arrow() for i in (1, 3))
+    assert full.schema == empty.schema
+    assert list(map(str, full.schema.types)) == [
+        "int64", "decimal128(6, 2)", "list<item: int64>", "struct<u: int64, v: string>",
+    ]  # fmt: skip
 
 
 def test_empty_data_frame_has_the_dtypes_of_a_full_one(cluster):

@@ -219,7 +219,7 @@ def arrow(bench, sample):
 
 @path(SQL, SQL | {"sparse"}, resolves=True)
 def sql_arrow(bench, sample):
-    return keyed(arrow_rows(query(bench, selection(sample)).arrow()))
+    return keyed(arrow_rows(pyarrow.table(query(bench, selection(sample)))))
 
 
 @path(SQL, resolves=True)
