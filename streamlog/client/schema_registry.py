@@ -302,9 +302,11 @@ class SchemaRegistry(Protocol):
 
         Args:
             host: The address to listen on. One that other machines can reach requires `insecure=True`,
-                because the server has no TLS.
+                because the server has no TLS. On a loopback address, requests that name another host or
+                come from a web page are rejected.
             port: The port to listen on, or 0 for a free one.
-            users: The password of each user. If given, clients must use HTTP Basic authentication.
+            users: The password of each user. If given, clients must use HTTP Basic authentication, so an
+                empty mapping admits no one.
             insecure: Allow other machines to connect.
 
         Returns:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from importlib import import_module
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
@@ -43,6 +43,28 @@ def is_loopback(host: str) -> bool:
         return ip_address(host).is_loopback
     except ValueError:
         return host.lower() == "localhost"
+
+
+def foreign_request_problem(environ: Mapping[str, Any]) -> str | None:
+    """Explain why a server on a loopback address must reject a WSGI request, or return None.
+
+    A web page can reach such a server through the user's browser. Its requests then have another `Origin`
+    or, after DNS rebinding, another `Host`.
+    """
+    import re
+
+    host, origin = environ.get("HTTP_HOST", "").lower(), environ.get("HTTP_ORIGIN")
+    found = re.fullmatch(r"(?:\[([^]]+)\]|([^:]+))(?::\d+)?", host)
+    if found is None or not is_loopback(found[1] or found[2]):
+        return "accepts only localhost or a loopback address, such as 127.0.0.1, as its host name"
+    # A page that sends no referrer posts its own forms with the origin "null". Pages cannot set Sec-Fetch-Site.
+    if (
+        origin is None
+        or origin.lower() == f"http://{host}"
+        or environ.get("HTTP_SEC_FETCH_SITE") == "same-origin"
+    ):
+        return None
+    return "accepts no requests from web pages of another origin"
 
 
 class HttpServer:

@@ -17,7 +17,7 @@ from streamlog.client.cluster.internals import before_closing, runtime_of
 from streamlog.errors import ListenerError, ReadOnlyError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.schemas import SchemaRegistryError
 from streamlog.runtime import ERROR, Logger
-from streamlog.runtime.http_server import HttpServer, is_loopback
+from streamlog.runtime.http_server import HttpServer, foreign_request_problem, is_loopback
 from streamlog.schemas.formats.parsed import SCHEMA_BYTES_MAX
 from streamlog.schemas.rest import Request, Text, route
 
@@ -41,13 +41,13 @@ def serve(
             "127.0.0.1 behind a proxy, or pass insecure=True (--insecure)"
         )
     accepts = None
-    if users:
+    if users is not None:
         from streamlog.wire.security.users import Users
 
         accepts = Users(users, runtime_of(registry.cluster).random).accepts
     registry.subjects()  # fail now if the cluster is closed
     server = HttpServer(
-        Application(registry, accepts),
+        Application(registry, accepts, is_loopback(host)),
         host,
         port,
         feature="the schema registry's server",
@@ -61,8 +61,13 @@ def serve(
 class Application:
     """The WSGI application. `accepts` checks a user's password, or is None if anyone may connect."""
 
-    def __init__(self, registry: EmbeddedRegistry, accepts: Callable[[str, str], bool] | None) -> None:
-        self._registry, self._accepts = registry, accepts
+    def __init__(
+        self,
+        registry: EmbeddedRegistry,
+        accepts: Callable[[str, str], bool] | None,
+        is_on_loopback: bool = True,
+    ) -> None:
+        self._registry, self._accepts, self._is_on_loopback = registry, accepts, is_on_loopback
 
     def __call__(self, environ: dict[str, Any], start_response: Callable[..., Any]) -> list[bytes]:
         status = HTTPStatus.OK
@@ -87,6 +92,8 @@ class Application:
         return [body]
 
     def _result(self, environ: dict[str, Any]) -> Any:
+        if self._is_on_loopback and (problem := foreign_request_problem(environ)):
+            raise SchemaRegistryError(f"this schema registry {problem}", error_code=400)
         if self._accepts is not None and not self._accepts(
             *_credentials(environ.get("HTTP_AUTHORIZATION", ""))
         ):

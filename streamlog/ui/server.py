@@ -1,7 +1,7 @@
 """The Flask application: access control, security headers and error pages.
 
 Invariants:
- 1. A request must name a loopback host, which defeats DNS rebinding.
+ 1. A request must name a loopback host, which defeats DNS rebinding, and no other origin.
  2. Everything except the static files requires the token. The first visit exchanges it for a cookie.
  3. Only POST changes anything. It also requires the form token, because browsers send cookies to all ports
     of a host and treat those as one site.
@@ -10,7 +10,6 @@ Invariants:
 
 from __future__ import annotations
 
-import re
 from hmac import compare_digest
 from typing import Any, Final
 
@@ -21,6 +20,7 @@ from werkzeug.exceptions import Forbidden, HTTPException, RequestEntityTooLarge
 from streamlog import errors
 from streamlog.connectors import without_passwords
 from streamlog.runtime import ERROR, Logger
+from streamlog.runtime.http_server import foreign_request_problem
 from streamlog.ui import formatting
 from streamlog.ui.site import Site
 from streamlog.ui.views import BLUEPRINTS, pages
@@ -35,7 +35,6 @@ HEADERS: Final = {
     "Referrer-Policy": "no-referrer",
     "X-Content-Type-Options": "nosniff",
 }
-_LOOPBACK: Final = re.compile(r"(127\.0\.0\.1|localhost)(:\d+)?", re.IGNORECASE)
 _FILTERS: Final = ("number", "compact", "size", "duration", "count_of", "timestamp", "time_of_day", "visible")
 
 
@@ -68,9 +67,8 @@ def _is(given: str | None, token: str) -> bool:
 def _authorize() -> Any:
     """Return a response instead of the requested page, or None to continue."""
     site = pages.current_site()
-    if not _LOOPBACK.fullmatch(request.headers.get("Host", "")):
-        message = "The console accepts only 127.0.0.1 and localhost as its host name.\n"
-        return Response(message, 400, mimetype="text/plain")
+    if problem := foreign_request_problem(request.environ):
+        return Response(f"The console {problem}.\n", 400, mimetype="text/plain")
     if request.endpoint == "static":
         return None
     has_token = _is(request.args.get("token"), site.token)

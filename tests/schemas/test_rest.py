@@ -12,6 +12,8 @@ from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, Proto
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from streamlog import errors, serde
+from streamlog.runtime.http_server import HttpServer
+from streamlog.schemas.server import Application
 from tests.schemas.samples import BIG, CITY, ID, Line, Order, Sale, http, proto, read, record, records, send
 
 
@@ -200,3 +202,26 @@ def test_nothing_outside_the_references_is_fetched(cluster, tmp_path):
     assert requests == []
     with pytest.raises(errors.InvalidSchemaError, match="not among the references"):
         cluster.schemas.register("b", proto("", f'import "{tmp_path}/local.proto";'), "PROTOBUF")
+
+
+def test_empty_users_admit_no_one(cluster):
+    url = cluster.schemas.listen(port=0, users={}).url
+    for headers in ({}, {"Authorization": "Basic Og=="}):
+        assert http(url, "GET", "/subjects", **headers)[0] == 401
+
+
+def test_requests_of_web_pages_are_rejected(cluster, url):
+    rebound = [{"Host": host} for host in ("other.example:8081", "127.0.0.1.other.example", "::1", "")]
+    cross_site = [{"Origin": origin} for origin in ("https://other.example", "http://127.0.0.1:1", "null")]
+    for headers in (*rebound, *cross_site):
+        assert http(url, "GET", "/subjects", **headers)[0] == 400
+        assert http(url, "POST", "/subjects/a/versions", {"schema": '"int"'}, **headers)[0] == 400
+    for headers in ({"Host": "LocalHost"}, {"Host": "[::1]:9"}, {"Host": "127.0.0.2:9"}, {"Origin": url}):
+        assert http(url, "GET", "/subjects", **headers) == (200, [])
+
+
+def test_public_server_accepts_any_host_name(cluster):
+    with HttpServer(
+        Application(cluster.schemas, None, False), feature="a registry", extra="schemas"
+    ) as server:
+        assert http(server.url, "GET", "/subjects", Host="registry.example") == (200, [])

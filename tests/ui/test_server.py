@@ -58,6 +58,15 @@ def test_other_host_names_are_rejected(client: Client, host: str) -> None:
     assert response.status_code == 400
 
 
+@pytest.mark.parametrize(
+    ("origin", "site", "status"),
+    [("https://other.example", "cross-site", 400), ("null", "same-site", 400), ("null", "same-origin", 200)],
+)
+def test_other_origins_are_rejected(client: Client, origin: str, site: str, status: int) -> None:
+    headers = {"Origin": origin, "Sec-Fetch-Site": site}
+    assert client.http.get(f"/topics?token={client.site.token}", headers=headers).status_code == status
+
+
 def test_every_post_requires_the_form_token(client: Client) -> None:
     for path in rules(client, "POST"):
         for form in ({}, {"form_token": client.site.token}):

@@ -147,7 +147,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with (
         writing(arguments, create=True, owner="required") as cluster,
         cluster.listen(arguments.host, arguments.port, **options) as listener,
-        _registry(cluster, arguments, options["users"]) as registry,
+        _registry(cluster, arguments, options["users"] if arguments.users else None) as registry,
         _console(cluster, arguments) as console,
     ):
         if terminal.json:
