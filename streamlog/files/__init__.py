@@ -32,7 +32,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
 
-from streamlog.errors import DamagedFileError, UnsupportedOperationError
+from streamlog.errors import ConfigError, DamagedFileError, UnsupportedOperationError
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -66,6 +66,25 @@ _FIRST_BYTES: Final = max(map(len, [*_COMPRESSIONS, *_MARKS]))
 _CHUNK_BYTES: Final = 1 << 18
 _COMPRESSED_STEP_BYTES: Final = 1 << 9
 """The compressed bytes processed per step. For highly repetitive data, they expand to a few megabytes."""
+
+
+def local_path(path: FilePath, option: str, allowed: str = "a local path") -> str:
+    """Return a path as a string. Raise ConfigError if it is a URL, which would be taken for a relative path.
+
+    `pathlib` turns `s3://bucket` into `s3:/bucket`, so that counts as a URL too.
+    """
+    import re
+
+    from streamlog.errors.redacting import without_passwords
+
+    text = os.fsdecode(path)
+    if "://" not in text and not re.match(r"[A-Za-z][A-Za-z0-9+.-]+:/", text):
+        return text
+    shown = without_passwords(re.sub(":/+", "://", text, count=1))
+    hint = "" if "://" in text else ". Pass a URL as a string, and begin a local path of this form with ./"
+    raise ConfigError(
+        f"{shown}: this URL is not supported here; allowed: {allowed}{hint}", option=option, allowed=allowed
+    )
 
 
 def open_binary(path: FilePath, report: Report | None = None) -> BinaryIO:

@@ -9,6 +9,7 @@ from pathlib import Path
 from streamlog.cluster.readonly.backup import copy_stores
 from streamlog.cluster.readonly.verification import DirectoryReport, private_reader, verify_cluster
 from streamlog.errors import CorruptStoreError, StorageError
+from streamlog.files import local_path
 from streamlog.maintenance.exclusive import exclusively
 from streamlog.storage import replacement
 from streamlog.storage.directory import ClusterDirectory, absolute, overwrite_format, read_format
@@ -25,8 +26,8 @@ def restore(copy: str, path: str, *, force: bool = False) -> DirectoryReport:
         CorruptStoreError: The backup is damaged.
         StorageError: The directory has data and `force` is false, or the copy failed.
     """
-    location = absolute(path)
-    source, target = Path(copy).resolve(), Path(location).resolve()
+    location = absolute(local_path(path, "path"))
+    source, target = Path(local_path(copy, "copy")).resolve(), Path(location).resolve()
     if source.is_relative_to(target) or target.is_relative_to(source):
         raise StorageError(
             f"cannot restore {copy} into {path}: one of them contains the other", path=location

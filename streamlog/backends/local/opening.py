@@ -256,7 +256,7 @@ def _checked_path(path: object) -> str:
             value=path,
             allowed="a directory",
         )
-    if "://" in text and not text.startswith(MEMORY):
+    if text.startswith(("kafka://", "streamlog://")):
         raise ConfigError(
             f"path {path!r} is a URL, but open() expects a directory; did you mean streamlog.connect({text!r})?",
             option="path",
@@ -264,6 +264,10 @@ def _checked_path(path: object) -> str:
             allowed="a directory, or ':memory:'",
             suggestion=f"streamlog.connect({text!r})",
         )
+    if ":/" in text and not text.startswith(MEMORY):
+        from streamlog.files import local_path
+
+        local_path(text, "path", "a directory, or ':memory:'")
     return text
 
 

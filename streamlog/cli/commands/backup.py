@@ -11,6 +11,7 @@ from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import reading
 from streamlog.cli.terminal import Terminal, duration, size
+from streamlog.files import local_path
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
 
@@ -30,7 +31,7 @@ def add_parser(commands: Commands) -> None:
 
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    copy = Path(arguments.copy).absolute()
+    copy = Path(local_path(arguments.copy, "COPY")).absolute()
     if copy.is_relative_to(Path(arguments.dir).absolute()):
         raise CommandError(
             f"{arguments.copy} is inside {arguments.dir}; choose a backup location outside the data directory"

@@ -12,6 +12,7 @@ from streamlog.cli.records.formats import Format
 from streamlog.cli.records.input_lines import terminator
 from streamlog.cli.terminal import Terminal
 from streamlog.errors.wording import plural, readable
+from streamlog.files import local_path
 from streamlog.record import Record
 
 OPEN_FILES_MAX: Final = 64
@@ -78,7 +79,7 @@ class OutputDirectory(Output):
     """
 
     def __init__(self, path: str, write: Format, *, append: bool) -> None:
-        self._root = Path(path)
+        self._root = Path(local_path(path, "--output-dir"))
         self._format = write
         self._append = append
         self._open: dict[bytes | None, IO[bytes]] = {}

@@ -631,12 +631,15 @@ class Cluster(
             path: The directory to create.
 
         Raises:
+            ConfigError: `path` is a URL.
             StorageError: The directory already exists, or the copy failed.
         """
         self._check_open()
         from pathlib import Path
 
-        self._admin.backup(Path(path))
+        from streamlog.files import local_path
+
+        self._admin.backup(Path(local_path(path, "path")))
 
     def close(self) -> None:
         """Close this object and its producers, consumers and state stores. Producers are flushed first.

@@ -21,10 +21,10 @@ import msgspec
 
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
-from streamlog.connectors.files.stores import S3, store_at
+from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.errors import ConfigError
-from streamlog.files import FilePath, open_binary, open_text
+from streamlog.files import FilePath, local_path, open_binary, open_text
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
 from streamlog.files.json_numbers import LOSSLESS
 from streamlog.record import Record
@@ -46,7 +46,8 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
             follows the extension: CSV for `.csv`, text for `.log` and `.txt`, and JSON Lines otherwise.
 
     Raises:
-        ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension.
+        ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension, or
+            `path` is a URL with another scheme.
     """
     name = os.path.expanduser(os.fspath(path))
     ending = os.path.splitext(name.partition("?")[0])[1].lower()
@@ -66,7 +67,7 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
     encode = FORMATS[chosen]
     if name.startswith(S3):
         return LakeSink(store_at(name), _WholeFiles(f".{chosen}", encode))
-    return FileSink(name, encode)
+    return FileSink(local_path(name, "path", PLACES), encode)
 
 
 class _WholeFiles:

@@ -39,7 +39,7 @@ from streamlog.connectors.files.pattern_records import PatternRecords, compile_p
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, StreamlogError
-from streamlog.files import FilePath, line_ending_warning
+from streamlog.files import FilePath, line_ending_warning, local_path
 from streamlog.files.binary_files import NUL_WARNING
 from streamlog.files.csv_cells import SPREADSHEETS
 from streamlog.files.csv_options import CsvOptions, csv_options
@@ -122,7 +122,7 @@ def files(
         "csv" if groups else format, **layout, decimal=decimal, date_order=date_order, types=types
     )
     listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
-    names = [os.path.expanduser(os.fspath(path)) for path in listed]
+    names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
     for name in names:
         if format == "csv" and name.lower().endswith(SPREADSHEETS):
             message = f"{name}: spreadsheet files cannot be read; save it as CSV"

@@ -84,7 +84,7 @@ def parquet(
 
     Raises:
         ConfigError: A limit is not a positive integer, `by_day` is combined with a partition field named
-            `day`, or pyarrow is not installed.
+            `day`, `place` is a URL with another scheme, or pyarrow is not installed.
     """
     fields = [partition_by] if isinstance(partition_by, str) else list(partition_by)
     if by_day and DAY in fields:

@@ -23,9 +23,10 @@ from urllib.parse import urlencode
 from streamlog.connectors.running.extras import library
 from streamlog.errors import ConnectorError
 from streamlog.errors.redacting import without_passwords
-from streamlog.files import FilePath
+from streamlog.files import FilePath, local_path
 
 S3: Final = "s3://"
+PLACES: Final = "a local path, s3://BUCKET/NAME"
 DRAFT: Final = ".new"
 _SETUP_ERROR: Final = re.compile(
     r"ACCESS_?DENIED|INVALID_?ACCESS_?KEY_?ID|SIGNATURE_?DOES_?NOT_?MATCH|NO_?SUCH_?BUCKET|HTTP status 40[13]"
@@ -55,9 +56,15 @@ class Store(Protocol):
 
 
 def store_at(place: FilePath) -> Store:
-    """Return the store for a directory path or S3 URL. It is not accessed until first use."""
+    """Return the store for a directory path or S3 URL. It is not accessed until first use.
+
+    Raises:
+        ConfigError: `place` is a URL with another scheme.
+    """
     name = os.fspath(place)
-    return Bucket(name) if name.startswith(S3) else Folder(os.path.expanduser(name))
+    return (
+        Bucket(name) if name.startswith(S3) else Folder(os.path.expanduser(local_path(name, "place", PLACES)))
+    )
 
 
 class Folder:

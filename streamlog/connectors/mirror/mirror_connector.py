@@ -16,6 +16,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog.backends.connecting import check_location
+from streamlog.backends.remote import KAFKA
 from streamlog.connectors.mirror.mirror_positions import Positions
 from streamlog.connectors.mirror.mirror_run import Mirror, open_source
 from streamlog.connectors.mirror.mirror_topics import Wanted, describe_topics, select_topics
@@ -43,7 +45,12 @@ def mirror(source: Cluster | str, topics: Wanted = None, *, groups: Wanted = Non
 
     Returns:
         A source to pass to `Worker.source`.
+
+    Raises:
+        ConfigError: `source` is a URL with another scheme.
     """
+    if isinstance(source, str) and not source.startswith(KAFKA):
+        check_location(source)
     return MirrorSource(source, topics, groups)
 
 

@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from streamlog.backends.connecting import connect
+from streamlog.backends.connecting import check_location, connect
 from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.internals import images_of, runtime_of
 from streamlog.client.producing.producer import backend_of
@@ -546,4 +546,5 @@ def open_target(url: str, *, dry_run: bool = False, **options: Any) -> Cluster:
 
     if url.startswith(KAFKA) or not dry_run:
         return connect(url, **options)
+    check_location(url)
     return connect(url, mode="r") if exists(url.removeprefix("streamlog://")) else connect(":memory:")

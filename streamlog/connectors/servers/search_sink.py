@@ -43,7 +43,9 @@ from streamlog.runtime import WARNING, Logger
 BODY_BYTES_MAX: Final = 5_000_000
 """The request size limit. Servers accept 100 MB, but some hosted services accept only 10 MB."""
 ID_BYTES_MAX: Final = 512
-RESPONSE_FILTER: Final = "filter_path=errors,error.reason,items.*.status,items.*.error.*"
+TOPIC_INDEX: Final = "{topic}"
+"""Selects the default index in a URL whose path has a prefix."""
+RESPONSE_FILTER: Final = "filter_path=errors,ingest_took,error.reason,items.*.status,items.*.error.*"
 DOCUMENT_ERRORS: Final = frozenset(
     {
         *("document_parsing_exception", "mapper_parsing_exception", "strict_dynamic_mapping_exception"),
@@ -53,16 +55,24 @@ DOCUMENT_ERRORS: Final = frozenset(
     }
 )
 """The error types that a document can cause. Any other error is the fault of the index or the server."""
+PROCESSOR_ERRORS: Final = frozenset({"fail_processor_exception", "find_match"})
+"""The error types of an ingest pipeline's `fail` and `dissect` processors. Their status is 500."""
+JAVA_ERRORS: Final = re.compile(
+    r"(class_cast|null_pointer|\w*index_out_of_bounds|arithmetic|date_time\w*|json_\w+|no_such_element"
+    r"|unsupported_operation|runtime)_exception"
+)
+"""Matches the general error types, also with status 500, that other processors throw for unexpected values."""
 SETUP_ERROR: Final = re.compile(
     r"pipeline with id \[|no write index is defined|only write ops with an op_type|failed to parse mapping"
     r"|alias \[[^]]*\] has more than one|compile error|there are no ingest nodes|routing is required"
-    r"|(index )?template \[",
+    r"|(index )?template \[|pipeline processor configured for non-existent|cycle detected for pipeline",
     re.IGNORECASE,
 )
 """Matches the start of reasons that have one of those types, but apply to every document."""
 TRANSIENT_ERRORS: Final = frozenset({"cluster_block_exception", "index_closed_exception"})
 """Errors from an index that temporarily rejects writes, for example because the disk is full."""
 SHARD_LIMIT: Final = re.compile(r"(Validation Failed: \d+: )?this action would add \[\d+\]")
+NO_ERRORS: Final = re.compile(rb'{("ingest_took":\d+,)?"errors":false')
 NDJSON: Final = {"content-type": "application/x-ndjson"}
 FILE: Final = {"file": "log.file.path"}
 """Maps the header set by the `files` source to Filebeat's field name."""
@@ -95,6 +105,8 @@ class _Item(msgspec.Struct):
 
 class _Response(msgspec.Struct):
     items: list[dict[str, _Item]]
+    ingest_took: int | None = None
+    """Present if an ingest pipeline has run, which may be the default one of the index."""
 
 
 _decode_document = msgspec.json.Decoder(_Document).decode
@@ -127,8 +139,8 @@ def search(
 
     Args:
         url: `https://user:password@host:9200/INDEX`. The index name may contain a date pattern, such as
-            `logs-%Y.%m.%d`, and defaults to the topic name. A query string such as `?pipeline=NAME` is passed
-            to the server.
+            `logs-%Y.%m.%d`, and defaults to the topic name. After a path prefix, write that default as
+            `{topic}`. A query string such as `?pipeline=NAME` is passed to the server.
         key_ignore: Whether to write one document per record even if it has a key. Data streams require this
             for records with keys.
         timestamp: Whether to add the record's timestamp to documents that have no `@timestamp`.
@@ -142,6 +154,7 @@ def search(
         ConfigError: `url` or a header is invalid, or urllib3 is not installed.
     """
     place, mark, query = url.partition("?")
+    place = place.rstrip("/")
     server, _, index = place.rpartition("/")
     if server.endswith("/"):  # the slash belongs to "http://", so the URL has no path
         server, index = place, ""
@@ -153,7 +166,7 @@ def search(
         ssl_certificate_location=ssl_certificate_location,
         ssl_key_location=ssl_key_location,
     )
-    return SearchSink(client, index, key_ignore, timestamp)
+    return SearchSink(client, "" if index == TOPIC_INDEX else index, key_ignore, timestamp)
 
 
 class SearchSink:
@@ -171,6 +184,7 @@ class SearchSink:
         self._timestamp = timestamp
         path, _, query = client.target.partition("?")
         self._target = f"{path.rstrip('/')}/_bulk?{RESPONSE_FILTER}" + (f"&{query}" if query else "")
+        self._names_pipeline = "&pipeline=" in self._target
         self._second: int | None = None
         self._place = self._topic = ""
         """The partition and topic that the cached fragments below belong to."""
@@ -307,18 +321,17 @@ class SearchSink:
                 refused.append((records[0], ValueError(f"the server rejects {len(body)} bytes as too large")))
                 return
         if response is None or response.status == 413:
-            half = len(records) // 2
-            self._write(records[:half], places[:half], refused)
-            self._write(records[half:], places[half:], refused)
+            self._write_halves(records, places, refused)
             return
         if response.status != 200:
             raise self._client.failure(response)
-        if response.body.startswith(b'{"errors":false'):
+        if NO_ERRORS.match(response.body):
             return
         try:
-            items = [item for entry in _decode_response(response.body).items for item in entry.items()]
+            result = _decode_response(response.body)
         except msgspec.DecodeError:
-            items = []
+            result = _Response([])
+        items = [item for entry in result.items for item in entry.items()]
         owners = [  # the record of each action
             (record, is_own)
             for record in records
@@ -328,17 +341,34 @@ class SearchSink:
             raise ConnectorError(
                 f"{self._client.origin} did not return an OpenSearch or Elasticsearch bulk response"
             )
+        has_pipeline = self._names_pipeline or result.ingest_took is not None
+        errors = [item.error for verb, item in items if verb != "delete"]
+        if (
+            has_pipeline
+            and len(errors) > 1
+            and all(error and JAVA_ERRORS.fullmatch(error.type) for error in errors)
+        ):
+            # If a pipeline sets invalid metadata on one document, OpenSearch fails all the others too.
+            self._write_halves(records, places, refused)
+            return
         refused += [
             (record, ValueError(str(item.error)))
             for (record, is_own), (verb, item) in zip(owners, items, strict=True)
-            if item.error is not None and self._is_document_error(verb, item.status, item.error) and is_own
+            if item.error is not None
+            and self._is_document_error(verb, item.status, item.error, has_pipeline)
+            and is_own
         ]
+
+    def _write_halves(self, records: list[Record], places: list[str], refused: list[Refusal]) -> None:
+        half = len(records) // 2
+        self._write(records[:half], places[:half], refused)
+        self._write(records[half:], places[half:], refused)
 
     def _other_ids(self, record: Record) -> int:
         """Return the number of other spellings of a record's key, whose documents are deleted."""
         return 0 if record.key is None or self._key_ignore else len(key_spellings(record)) - 1
 
-    def _is_document_error(self, verb: str, status: int, error: _Error) -> bool:
+    def _is_document_error(self, verb: str, status: int, error: _Error, has_pipeline: bool) -> bool:
         """Return whether an item's error is caused by the document.
 
         Raises:
@@ -348,7 +378,11 @@ class SearchSink:
         if (verb, status) in (("create", 409), ("delete", 404)):
             return False  # already created by an earlier attempt, or there is nothing to delete
         reason, message = error.reason or "", f"{self._client.origin}: {error}"
-        if error.type == "fail_processor_exception":  # an ingest pipeline's `fail` step, which has status 500
+        if error.type in PROCESSOR_ERRORS:
+            return True
+        if SETUP_ERROR.match(reason):
+            raise ConnectorError(message)
+        if has_pipeline and verb != "delete" and JAVA_ERRORS.fullmatch(error.type):
             return True
         if (
             error.type in TRANSIENT_ERRORS
@@ -357,7 +391,7 @@ class SearchSink:
             or SHARD_LIMIT.match(reason)
         ):
             raise AwayError(message)
-        if status != 400 or error.type not in DOCUMENT_ERRORS or SETUP_ERROR.match(reason):
+        if status != 400 or error.type not in DOCUMENT_ERRORS:
             raise ConnectorError(message)
         return True
 

@@ -20,9 +20,11 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 import msgspec
 
+from streamlog.connectors.servers.search_sink import TOPIC_INDEX
 from streamlog.connectors.settings.endpoints import TOPIC, Step
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
+from streamlog.files import local_path
 from streamlog.record import Record
 from streamlog.runtime import WARNING, Logger
 
@@ -107,12 +109,12 @@ def _split(text: str) -> list[str]:
 
 
 def _file_source(name: str, config: Config) -> list[Step]:
-    path = os.path.abspath(_required(name, config, "file"))
+    path = os.path.abspath(local_path(_required(name, config, "file"), "file"))
     return [Step(name, path, TOPIC + _required(name, config, "topic"), {})]
 
 
 def _file_sink(name: str, config: Config) -> list[Step]:
-    path = os.path.abspath(_required(name, config, "file"))
+    path = os.path.abspath(local_path(_required(name, config, "file"), "file"))
     is_registered = config.get("value.converter", "").rpartition(".")[2].lower() in _REGISTERED
     return [Step(name, _topics(name, config), path, {"format": "jsonl" if is_registered else "text"})]
 
@@ -179,11 +181,10 @@ def _search_sink(name: str, config: Config) -> list[Step]:
     url = _required(name, config, "connection.url")
     if "," in url:
         raise ConfigError(f"{name}: connection.url={url}; supported: one URL", option="connection.url")
-    return [
-        Step(
-            name, _topics(name, config), _with_user(url.rstrip("/") + "/", config, "connection.username"), {}
-        )
-    ]
+    url = url.rstrip("/") + "/"
+    if url.count("/") > 3:  # the path is a prefix, and not an index
+        url += TOPIC_INDEX
+    return [Step(name, _topics(name, config), _with_user(url, config, "connection.username"), {})]
 
 
 def _bucket_sink(name: str, config: Config) -> list[Step]:

@@ -117,7 +117,8 @@ def test_index_names() -> None:
         return [action["create"]["_index"] for action in documents(*days, url=url)[::2]]
 
     assert names("/logs-%Y.%m.%d") == ["logs-2026.01.02", "logs-2026.01.03"]
-    assert names("") == names("/") == ["lines", "lines"]
+    assert names("") == names("/") == names("//") == names("/es/{topic}") == ["lines", "lines"]
+    assert names("/logs/") == names("/es/logs//?pipeline=a/") == ["logs", "logs"]
 
 
 def test_url_with_credentials_prefix_and_query() -> None:
@@ -145,6 +146,24 @@ def test_only_the_invalid_document_is_rejected(cluster) -> None:
     assert dict(letter.headers)["__connect.errors.exception.message"] == b"so it is"
 
 
+@pytest.mark.parametrize(
+    "kind", ["find_match", "class_cast_exception", "array_index_out_of_bounds_exception"]
+)
+@pytest.mark.parametrize("fails_all", [False, True])
+def test_pipeline_failure_rejects_its_document(kind: str, fails_all: bool) -> None:
+    def answer(request: Request) -> Answer:
+        documents = request.body.splitlines()[1::2]
+        poisoned = fails_all and kind != "find_match" and b"bad" in request.body
+        return failing(*[(500, kind) if poisoned or b"bad" in one else (201, "") for one in documents])(
+            request
+        )
+
+    records = [Record(**PLACE, offset=1, value=value) for value in (b"a", b"b", b"bad", b"c")]
+    with serving(answer) as server, pytest.raises(connectors.Refused) as refused:
+        connectors.search(f"{server.url}/logs?pipeline=parse")(records)
+    assert [record.value for record, _ in refused.value.refusals] == [b"bad"]
+
+
 def test_invalid_keys_and_timestamps_are_rejected() -> None:
     records = [Record(**PLACE, offset=1, key=key, value=b"x") for key in (b"", b"k" * 513, b"k" * 512)]
     late = Record("lines", 0, 1, 1 << 60, value=b"x")
@@ -165,6 +184,7 @@ def test_invalid_keys_and_timestamps_are_rejected() -> None:
         failing(
             (400, "validation_exception"), (201, ""), reason="Validation Failed: 1: this action would add [2]"
         ),
+        failing((500, "null_pointer_exception"), (201, "")),
         failing((503, "unavailable_shards_exception"), (400, "mapper_parsing_exception")),
     ],
 )
@@ -184,6 +204,9 @@ def test_transient_errors(answer) -> None:
         failing((404, "index_not_found_exception")),
         failing((400, "invalid_index_name_exception")),
         failing((400, "an_unknown_exception")),
+        failing(
+            (500, "illegal_state_exception"), reason="Pipeline processor configured for non-existent pipeline"
+        ),
         failing((400, "illegal_argument_exception"), reason="pipeline with id [grok] does not exist"),
         failing((400, "illegal_argument_exception"), reason="no write index is defined for alias [lines]"),
     ],

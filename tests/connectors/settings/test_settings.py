@@ -116,6 +116,11 @@ def test_each_table_gets_a_connector() -> None:
             {"key_ignore": True},
         ),
         (
+            {"connector.class": "ElasticsearchSinkConnector", "connection.url": "https://proxy/search"},
+            "https://proxy/search/{topic}",
+            {},
+        ),
+        (
             {
                 "connector.class": "io.confluent.connect.s3.S3SinkConnector",
                 "s3.bucket.name": "lake",

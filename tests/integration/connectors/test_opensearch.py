@@ -123,6 +123,25 @@ def test_faults_of_the_setup_reject_no_records(cluster, url) -> None:
             copy(cluster, target, errors_tolerance="all")
 
 
+@pytest.mark.parametrize(
+    ("processor", "good", "bad"),
+    [
+        ({"dissect": {"field": "m", "pattern": "[%{level}] %{text}"}}, b'"[INFO] a"', b'"a"'),
+        ({"kv": {"field": "m", "field_split": " ", "value_split": "="}}, b'"a=1"', b'".=1"'),
+        ({"sort": {"field": "m"}}, b"[2,1]", b"[null,1]"),
+        ({"json": {"field": "m", "add_to_root": True}}, b'"{}"', b'"{\\"_id\\":5}"'),
+    ],
+    ids=["dissect", "kv", "sort", "metadata"],
+)
+def test_default_pipeline_fails_with_status_500(cluster, url, processor, good, bad) -> None:
+    server, _, name = url.rpartition("/")
+    ask("PUT", f"{server}/_ingest/pipeline/{name}", {"processors": [processor]})
+    ask("PUT", url, {"settings": {"default_pipeline": name}})
+    send(cluster, *[(None, b'{"m":%b}' % value) for value in (good, bad, good)])
+    assert copy(cluster, f"{url}/", errors_tolerance="all").refused == 1
+    assert len(found(url)) == 2
+
+
 def test_pipeline_rejects_only_the_documents_that_fail_it(cluster, url) -> None:
     server, _, name = url.rpartition("/")
     steps = [
