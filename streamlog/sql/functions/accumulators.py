@@ -13,7 +13,7 @@ from contextlib import suppress
 from decimal import Context, Decimal
 from fractions import Fraction
 from functools import reduce
-from itertools import groupby, islice
+from itertools import groupby, islice, repeat
 from operator import itemgetter
 from typing import Any, Final
 
@@ -434,6 +434,19 @@ class Mode(Aggregate):
 
     def result(self, state: list[list[Any]]) -> SqlValue:
         return max(state, key=lambda counted: int(counted[1]))[0]
+
+    def running(self, state: list[list[Any]] | None, values: list[SqlValue]) -> list[SqlValue]:
+        """Return the result of a state, followed by that after each further value, which can be NULL."""
+        counts: dict[Any, list[Any]] = {}
+        best, results = [0, 0, None], []
+        for value, times in [*(state or [[None, 0]]), *zip(values, repeat(1))]:
+            if value is not None:
+                key = written_out([value])[0] if isinstance(value, (list, dict)) else value
+                counted = counts.setdefault(key, [0, -len(counts), value])
+                counted[0] += times
+                best = counted if counted[:2] > best[:2] else best
+            results.append(best[2])
+        return results[-len(values) - 1 :]
 
 
 class ValueAt(Aggregate):

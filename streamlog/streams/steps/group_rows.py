@@ -10,7 +10,7 @@ sort keys of sorted groups, stay in memory with `store="disk"`.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from struct import Struct
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -135,9 +135,11 @@ class GroupRowsStep(UpdatingStep):
         for member, old in zip(replacing, olds, strict=True):
             member.old = old
 
-    def members(self, side: int, group: bytes) -> list[GroupRow]:
-        """Return the stored members of a group."""
+    def members(self, side: int, group: bytes, ids: Iterable[bytes] | None = None) -> list[GroupRow]:
+        """Return the stored members of a group, or those of them that have some IDs."""
         known = self.groups[side].get(group)
+        if known and ids is not None:
+            known = {id: known[id] for id in ids if id in known}
         return self._members(side, known, known.values()) if known else []
 
     def _members(self, side: int, ids: Collection[bytes], keys: Collection[bytes]) -> list[GroupRow]:

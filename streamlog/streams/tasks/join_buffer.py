@@ -158,6 +158,10 @@ class JoinBuffer(StreamTime):
                 decoded.update(zip(own, format.decode(self._stored(own)), strict=True))
         return list(map(decoded.get, records, map(value_of, records)))
 
+    def has(self, side: int, key: bytes, record: BufferedRecord) -> bool:
+        """Return whether a record is still in the buffer."""
+        return self._find(side, key, record.timestamp, record.number) is record
+
     def keep(
         self, side: int, keys: list[bytes], records: list[BufferedRecord], expires_ms: list[int]
     ) -> None:

@@ -29,6 +29,7 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable, StreamOrTable
+from streamlog.streams.steps.joins.candidates import NewSearch
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
@@ -128,6 +129,8 @@ class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The expressions that must equal `left_keys`, and have the same types. There may be none."""
     condition: syntax.Expression | None
     """The remaining condition for a pair to match."""
+    new_search: NewSearch | None = None
+    """Creates an index for the inequalities in `condition`, if it has any."""
     columns: Sequence[str]
     """The columns of the result."""
     is_lookup: bool = False

@@ -19,6 +19,7 @@ from streamlog.sql.parsing.tree_transforms import conjunction
 from streamlog.sql.persistent.common.flows import JoinSpec, RowFlow, StepContext
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
 from streamlog.sql.persistent.nested.joins import join
+from streamlog.sql.persistent.nested.range_search import range_search
 from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
 from streamlog.sql.persistent.nested.stateless_steps import compact
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
@@ -66,6 +67,7 @@ def joined(
         left_keys=tuple(left_key for _, left_key, _ in equalities),
         right_keys=tuple(right_key for _, _, right_key in equalities),
         condition=conjunction(rest),
+        new_search=None if table is not None else range_search(step, (left, right), rest),
         columns=[name for name in relation.columns if name in names],
         is_lookup=table is not None,
         span_ms=times.span_ms,

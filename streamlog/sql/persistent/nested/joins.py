@@ -63,7 +63,9 @@ def join(step: StepContext, left: RowFlow, right: RowFlow, spec: JoinSpec) -> Ro
         )
         for side, flow in enumerate(flows)
     ]
-    node = join_changes(inputs, joiner, condition, _EMITS_UNMATCHED[spec.kind], step.name, detail)
+    node = join_changes(
+        inputs, joiner, condition, _EMITS_UNMATCHED[spec.kind], step.name, detail, spec.new_search
+    )
     return RowFlow(program.table(node, keys, format), shape, True, spread=spread)
 
 
@@ -112,6 +114,7 @@ def _join_streams(
             keep_ms=[side.lifetime.keep_ms for side in sides],
             late_ms=[side.late_ms for side in sides],
         ),
+        spec.new_search if spec.span_ms is None else None,
     )
 
 

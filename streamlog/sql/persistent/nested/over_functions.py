@@ -16,14 +16,17 @@ from streamlog.sql.functions.accumulators import (
     Correlation,
     Deviation,
     Distinct,
+    Mode,
     Percentile,
     Variance,
     WithNulls,
 )
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.moving_frames import frame_results
+from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
+from streamlog.sql.semantics import FOURTH_SEMANTICS
 from streamlog.sql.typedefs import RowStruct, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import col
@@ -125,6 +128,7 @@ class FrameFunction(OverFunction):
             self.span_ms = max(0, ceil(-low))
         self._about = COUNT_ROWS
         self._of_nothing: Any = None
+        self._exact_total: Aggregate | None = None
         if call.name in ("FIRST_VALUE", "LAST_VALUE"):
             self._aggregate: Aggregate = _End(0 if call.name == "FIRST_VALUE" else -1)
         else:
@@ -143,6 +147,9 @@ class FrameFunction(OverFunction):
         self._types = [scope.check(argument).sure_type for argument in call.arguments[: about.columns]]
         self._about = about = about.for_call(self._types, constants)
         self._of_nothing = about.of_nothing
+        if about.name in ("SUM", "AVG") and step.semantics > FOURTH_SEMANTICS:
+            type = self._types[0]
+            self._exact_total = exact_total(col, type, about.name == "AVG", type.name != "DOUBLE", False)
         return about.make(col if self._computes else None, *constants)
 
     def arguments(self, rows: list[RowStruct]) -> list[list[SqlValue]]:
@@ -165,6 +172,9 @@ class FrameFunction(OverFunction):
             earlier = summary or []  # Their state is a list of values.
             values, frames = earlier + values, [(0, len(earlier) + stop) for _, stop in frames]
             return frame_results(self._aggregate, values, frames, self._of_nothing), needed
+        if self._is_cumulative and isinstance(self._aggregate, Mode):
+            running = self._aggregate.running(summary, values[:end])
+            return [running[stop] for _, stop in frames], needed
         if self._is_cumulative:
             states, covered = [], 0
             for _, stop in frames:
@@ -173,7 +183,10 @@ class FrameFunction(OverFunction):
                 states.append(summary)
         elif is_stream or not self._rounds(values):
             return frame_results(self._aggregate, values, frames, self._of_nothing, self._keeps_nulls), needed
-        else:  # In a table, rounding must not make a recomputed result differ from the one that was emitted.
+        # In a table, rounding must not make a recomputed result differ from the one that was emitted.
+        elif self._exact_total is not None:
+            return frame_results(self._exact_total, values, frames, self._of_nothing), needed
+        else:
             check_cancelled()
             states = [self._added(None, values[low:high]) for low, high in frames]
         result = self._aggregate.result
@@ -182,7 +195,8 @@ class FrameFunction(OverFunction):
 
     def _rounds(self, values: list[SqlValue]) -> bool:
         """Return whether a result can depend on how the values of its frame are split into partial aggregates."""
-        has_floats = self._about.takes_numbers and float in set(map(type, values))
+        adds = self._about.takes_numbers and not isinstance(self._aggregate, Percentile)
+        has_floats = adds and float in set(map(type, values))
         return has_floats or isinstance(self._aggregate, (Correlation, Deviation, Variance))
 
     def summary(self, part: WindowPartition, count: int, summary: AggregateState) -> AggregateState:

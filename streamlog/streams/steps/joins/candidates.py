@@ -1,14 +1,34 @@
-"""The inner loop of a stream-stream join, which uses the C extension if it is available."""
+"""Find the candidate pairs of a join. The loop for stream-stream joins uses the C extension if it is available."""
 
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right, insort
-from typing import Any, NamedTuple
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple, Protocol
 
 from streamlog._native import speedups
+from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.join_buffer import BufferedRecord, timestamp_of
 
 _join_candidates = getattr(speedups, "join_candidates", None)
+SCANNED_ROWS_MAX: Final = 64
+"""The rows of a key are only indexed if there are more than this."""
+
+
+class RowSearch(Protocol):
+    """An index of the rows of one side and key. Rows are never removed, so the join skips and rebuilds outdated ones."""
+
+    def __len__(self) -> int: ...
+
+    def add(self, items: list[Any], rows: list[Value]) -> None:
+        """Add some rows, each with the item that identifies it."""
+
+    def find(self, rows: list[Value]) -> Iterator[list[Any]]:
+        """Yield for each row of the other side the items that it may match, in the order in which they were added."""
+
+
+NewSearch = Callable[[int], RowSearch]
+"""A function that creates an empty index for the left side, 0, or the right side, 1."""
 
 
 class CandidateRule(NamedTuple):

@@ -34,7 +34,8 @@ from streamlog.streams.rows.batch import RowBatch, has_none, joined
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream, Value
-from streamlog.streams.steps.joins.candidates import CandidateRule, join_candidates
+from streamlog.streams.steps.joins.candidates import CandidateRule, NewSearch, join_candidates
+from streamlog.streams.steps.joins.searched_keys import SearchedKeys
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_condition, checked_joiner
 from streamlog.streams.steps.keyed_state import Lifetime
 from streamlog.streams.steps.repartition import settled
@@ -106,14 +107,26 @@ class StreamJoin:
         sides: Sequence[JoinSide],
         joiner: ValueJoiner,
         condition: ValueJoiner | None,
+        new_search: NewSearch | None,
     ) -> None:
         assert node.store is not None
         self._buffer: JoinBuffer = task.store(node.store)
         self._task, self._node, self._sides = task, node, sides
         self._joiner, self._condition = joiner, condition
+        self._new_search, self._fold, self._restored_offset = new_search, node.store.name, -1
+        self._searched: SearchedKeys | None = None
 
     def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
         buffer = self._buffer
+        if self._new_search is not None:
+            restored_offset = self._task.folds[self._fold].until_offset
+            if self._searched is None or restored_offset != self._restored_offset:
+                self._searched, self._restored_offset = (
+                    SearchedKeys(buffer, self._new_search),
+                    restored_offset,
+                )
+            elif self._node.has_stream_time:
+                self._searched.drop_outdated()
         buffer.begin()
         added: list[Added] = []
         results = [self._join(batch, added) for batch in _chunks(left, right)]
@@ -155,6 +168,9 @@ class StreamJoin:
                 buffer.sides, buffer.sides[::-1], self._sides, self._sides[::-1], strict=True
             )
         )
+        if self._searched is not None and self._searched.prepare(batch):
+            yield from _in_pieces(self._searched.candidates(rules, batch, records, is_buffered))
+            return
         start, now_ms = 0, buffer.next_now_ms
         while start < len(records):
             start, now_ms, indexes, candidates, dropped = join_candidates(
@@ -247,6 +263,22 @@ class StreamJoin:
             faults.drop_late(len(keys) - keyless, repr(self._node), self._buffer.next_now_ms, False)
 
 
+def _in_pieces(
+    found: Iterator[tuple[int, list[BufferedRecord]]],
+) -> Iterator[tuple[list[int], list[BufferedRecord]]]:
+    """Collect the candidates of consecutive records into columns of about `PAIRS_MAX` pairs."""
+    indexes: list[int] = []
+    candidates: list[BufferedRecord] = []
+    for index, others in found:
+        indexes += [index] * len(others)
+        candidates += others
+        if len(candidates) >= PAIRS_MAX:
+            yield indexes, candidates
+            indexes, candidates = [], []
+    if candidates:
+        yield indexes, candidates
+
+
 def _selected(columns: Sequence[list[Any]], is_chosen: list[Any]) -> list[list[Any]]:
     return [list(compress(column, is_chosen)) for column in columns]
 
@@ -320,13 +352,17 @@ def add_join(
     key_format: Format,
     delay_ms: int,
     arguments: str,
+    new_search: NewSearch | None = None,
 ) -> Node:
-    """Add the node of a stream-stream join. `delay_ms` is how long it can hold an unmatched record back."""
+    """Add the node of a stream-stream join.
+
+    `delay_ms` is how long it can hold an unmatched record back. `new_search` requires sides without a `span_ms`.
+    """
     keep_ms = max(map(_keep_ms, sides))
     formats, reach_ms = [side.format for side in sides], [side.reach_ms or 0 for side in sides]
 
     def open(task: Task) -> Operate:
-        return StreamJoin(task, node, sides, joiner, condition)
+        return StreamJoin(task, node, sides, joiner, condition, new_search)
 
     make = partial(JoinBuffer, formats, keep_ms, reach_ms)
     spec = StoreSpec(

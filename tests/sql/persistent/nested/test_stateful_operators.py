@@ -7,6 +7,8 @@ from collections import Counter
 from contextlib import contextmanager
 from datetime import date, datetime, timezone
 from decimal import Decimal
+from math import fsum
+from statistics import mode
 from unittest import mock
 from zlib import crc32
 
@@ -14,13 +16,16 @@ import pytest
 
 import streamlog
 from streamlog.errors import SqlError
-from streamlog.sql.functions import moving_frames
+from streamlog.sql.functions import accumulators, moving_frames
 from streamlog.sql.functions.types import BIGINT, DATE, DECIMAL, TIMESTAMP, UNKNOWN
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from streamlog.sql.persistent.common.flows import shape_of
+from streamlog.sql.persistent.nested import joins
 from streamlog.sql.persistent.nested.stored_rows import RowFormat
 from streamlog.sql.persistent.planner import Planner
+from streamlog.sql.pull import range_index
 from streamlog.streams.steps import group_rows
+from streamlog.streams.steps.joins import changelog_join, searched_keys
 from streamlog.testing.topology import TopologyDriver
 from tests.streams.driving import small_limits
 
@@ -91,6 +96,17 @@ def running(kind, query, partitions=1, on_disk=False):
             yield run
 
 
+@contextmanager
+def indexing_from(count):
+    """Make joins index the keys that have more than `count` rows."""
+    with (
+        mock.patch.object(changelog_join, "SCANNED_ROWS_MAX", count),
+        mock.patch.object(searched_keys, "SCANNED_ROWS_MAX", count),
+        mock.patch.object(range_index, "FEW_ROWS", 1),
+    ):
+        yield
+
+
 def check(kind, query, way, reference=None, count=70):
     duckdb = pytest.importorskip("duckdb")
     way = way or list(WAYS)[crc32(query.encode()) % len(WAYS)]
@@ -99,6 +115,7 @@ def check(kind, query, way, reference=None, count=70):
     with (
         mock.patch.object(group_rows, "FEW_CHANGES", 2),
         mock.patch.object(moving_frames, "NARROW_ROWS", 2),
+        indexing_from(2),
         running(kind, query, options["partitions"], options.get("on_disk", False)) as run,
     ):
         for id in range(count):
@@ -230,6 +247,7 @@ UNTIL = "x.k = y.k AND y.ts BETWEEN x.ts AND x.ts + x.v * 10"
         ("STREAM", "a x LEFT JOIN b y ON x.k = y.k AND y.ts BETWEEN x.ts + 20 AND x.ts + 50"),
         ("STREAM", "a x RIGHT JOIN a y ON y.ts BETWEEN x.ts + 10 AND x.ts + 20 AND x.v > y.v"),
         ("STREAM", f"a x JOIN b y ON {UNTIL}"),
+        ("STREAM", "a x JOIN a y ON ABS(x.v - y.k) < 2"),
         ("TABLE", f"a x LEFT JOIN b y ON {UNTIL}"),
         ("TABLE", "a x FULL JOIN b y ON x.s = y.s AND x.v < y.v"),
         ("TABLE", f"{T} x FULL JOIN {U} y ON x.k = y.k AND x.v <= y.v"),
@@ -239,6 +257,62 @@ UNTIL = "x.k = y.k AND y.ts BETWEEN x.ts AND x.ts + x.v * 10"
 )
 def test_joins(kind, sources, way):
     check(kind, f"SELECT x.id AS one, y.id AS other, y.s FROM {sources}", way)
+
+
+def scattered(run, count, batch, value=lambda id: id * 37 % 211):
+    """Send rows of one key to each input in small batches, restart once, and return the result."""
+    for id in range(count):
+        for topic in run.topics:
+            run.send(topic, str(id), (id, 1, value(id), None, 100 + id), run=False)
+        if id % batch == batch - 1:
+            run.driver.run()
+        if id == count // 2:
+            run.driver.restart()
+    run.driver.run()
+    run.driver.advance("2s")
+    return run.result()
+
+
+@pytest.mark.parametrize("retention", ["", pytest.param("RETENTION 40 MILLISECONDS", marks=pytest.mark.long)])
+@pytest.mark.parametrize(("kind", "join"), [("STREAM", "JOIN"), ("TABLE", "FULL JOIN")])
+def test_range_join_tests_only_pairs_in_the_range(kind, join, retention, monkeypatch):
+    query = f"SELECT x.id, y.id AS other FROM a x {join} b y ON y.v BETWEEN x.v AND x.v + 3 {retention}"
+    results, pairs, pairwise = [], [], joins._pairwise
+
+    def counting(name, loop):
+        return pairwise(name, lambda lefts, rights: pairs.append(len(lefts)) or loop(lefts, rights))
+
+    monkeypatch.setattr(joins, "_pairwise", counting)
+    for scanned in (2, 1_000):
+        with indexing_from(scanned), running(kind, query, partitions=2) as run:
+            results.append((scattered(run, 150, 15), sum(pairs)))
+        pairs.clear()
+    (indexed, few), (plain, many) = results
+    assert indexed == plain and few < 8 * len(plain) < many
+
+
+def test_running_mode_counts_each_value_once():
+    query = "SELECT id, MODE(NULLIF(v, 0)) OVER (ORDER BY ts ROWS UNBOUNDED PRECEDING) AS v FROM a"
+    values = [id * id % 23 for id in range(100)]
+    with (
+        mock.patch.object(
+            accumulators.Mode, "join", autospec=True, side_effect=accumulators.Mode.join
+        ) as join,
+        running("STREAM", query, partitions=2) as run,
+    ):
+        found = scattered(run, 100, 20, values.__getitem__)
+    assert join.call_count < 20
+    assert len(found) >= 100 - DISORDER_MS
+    assert all(v == (mode(filter(None, values[: id + 1])) if id else None) for id, v in found)
+
+
+def test_wide_float_frames_of_a_table_are_exact():
+    query = "SELECT id, SUM(CAST(v AS DOUBLE)) OVER (ORDER BY id ROWS 40 PRECEDING) AS total FROM t"
+    values = [{3: 10**17, 9: -(10**17)}.get(id, id) for id in range(80)]
+    with running("TABLE", query, partitions=2) as run:
+        found = scattered(run, 80, 30, values.__getitem__)
+    sums = [fsum(values[max(0, id - 40) : id + 1]) for id in range(80)]
+    assert found == Counter(enumerate(sums))
 
 
 @IN_ANY_WAY
