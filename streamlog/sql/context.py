@@ -43,7 +43,7 @@ class Context:
         self.workers = Workers(cluster, self.catalogue, self.statuses, self._application, self.group)
         self.chains = Chains(cluster, self.catalogue, self.planner)
         self.catch_up_queries = CatchUp(
-            cluster, self.catalogue, self.statuses, self.workers, self.chains, self.group
+            cluster, self.catalogue, self.planner, self.statuses, self.workers, self.chains, self.group
         )
         """Brings the given queries up to date, in order."""
         self.stores = MaterializedTables(self)

@@ -16,6 +16,9 @@ Version   Changes
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
 from typing import Final
 
 from msgspec.structs import replace
@@ -29,6 +32,24 @@ THIRD_SEMANTICS: Final = 3
 FOURTH_SEMANTICS: Final = 4
 SEMANTICS: Final = 5
 """The version for new definitions, and for queries that are not stored."""
+_outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
+
+
+def note_outdated(effect: str) -> None:
+    """Note that the query being planned keeps a rule that can make its result wrong, and describe the effect."""
+    if (effects := _outdated.get()) is not None and effect not in effects:
+        effects.append(effect)
+
+
+@contextmanager
+def noting_outdated() -> Iterator[list[str]]:
+    """Collect the effects that the current thread notes."""
+    effects: list[str] = []
+    token = _outdated.set(effects)
+    try:
+        yield effects
+    finally:
+        _outdated.reset(token)
 
 
 def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
@@ -48,6 +69,7 @@ def _as_third_version(node: syntax.Node) -> syntax.Node | None:
         marked = replace(node, ignores_case=True)
     elif isinstance(node, syntax.Call) and node.name == "TIMESTAMPDIFF" and not node.counts_boundaries:
         marked = replace(node, counts_boundaries=True)
+        note_outdated("TIMESTAMPDIFF counts the boundaries between units instead of complete units")
     else:
         return None
     return changed(marked, _as_third_version)  # type: ignore[no-any-return]

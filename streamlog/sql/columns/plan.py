@@ -39,6 +39,7 @@ from streamlog.sql.parsing.tree_transforms import (
     shape,
     with_case,
 )
+from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, Fingerprint, Parameters, SqlValue
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.steps.aggregates import Aggregate
@@ -277,7 +278,11 @@ class Plan:
         """Validate and plan a query, raising `SqlError` if it is invalid."""
         source = query.source.alias or query.source.name
         self.rows = ExpressionEvaluator(text, table.columns, parameters, source, table.named)
-        self._case_sensitive = set() if query.ignores_case else self.rows.scope().case_sensitive
+        self._case_sensitive = self.rows.scope().case_sensitive
+        if query.ignores_case:
+            if not self._case_sensitive.isdisjoint(name.name.upper() for name in columns_in(query)):
+                note_outdated("columns whose names differ only in case can be confused")
+            self._case_sensitive = set()
         query = changed(query, self._marked) if self._case_sensitive else query
         self.text, self.query = text, query
         self._check_functions()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Final
 
@@ -30,7 +31,7 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, with_semantics
+from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, note_outdated, noting_outdated, with_semantics
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
 
@@ -244,6 +245,20 @@ class Planner:
         """
         kind = self._target(entry).kind
         return self._plan(entry.query or "", query_of(entry), entry.parameters, entry, kind, entry.rules)
+
+    def outdated_rules(self, entry: CatalogueEntry) -> list[str]:
+        """Describe how the rules that a stored query keeps from an earlier release can make its result wrong."""
+        query = query_of(entry)
+        with noting_outdated() as effects:
+            try:
+                if entry.rules is None:
+                    check_windowed_keys(entry.query or "", query, self._is_windowed_stream)
+            except SqlError:
+                note_outdated("a join matches records of different windows")
+            # The query may call functions that only other processes have.
+            with suppress(SqlError, UnknownTopicOrPartitionError):
+                self.application(entry)
+        return effects
 
     def application(self, entry: CatalogueEntry) -> Streams:
         """Build the application for the query of a catalogue entry."""

@@ -71,6 +71,7 @@ def test_stored_query_keeps_its_columns_and_functions(cluster):
     create = "CREATE STREAM old (q BIGINT, Q_2 BIGINT, timestampdiff BIGINT)"
     store_old_entry(cluster, "old", create, query, semantics=3)
     assert rows(cluster, "SELECT q, Q_2, timestampdiff FROM old") == [(1, 200, 1)]
+    assert "differ only in case can be confused" in str(cluster.sql("SELECT * FROM old").warnings[0])
 
 
 def test_result_names(cluster):

@@ -165,6 +165,32 @@ def test_queries_of_an_earlier_release_keep_their_planner_and_state(cluster, mon
     assert len(timed) == 2 and "UNIX_TIMESTAMP() is evaluated when a row arrives" in str(timed.warnings[0])
 
 
+def test_queries_of_an_earlier_release_warn_of_the_rules_that_can_be_wrong(cluster, monkeypatch):
+    days = "SELECT id, TIMESTAMPDIFF(DAY, 0, hours) + TIMESTAMPDIFF(DAY, 1, hours) AS hours FROM events"
+    queries = {
+        "TABLE sums AS SELECT team, SUM(x), AVG(x) FROM tasks GROUP BY team": "a sum or average does not recover",
+        "TABLE teams AS SELECT DISTINCT team FROM events": "DISTINCT omits NULL",
+        f"STREAM days AS {days}": "TIMESTAMPDIFF counts the boundaries",
+        "STREAM pairs AS SELECT a.id FROM w a JOIN w b WITHIN 1 HOUR ON a.id = b.id": "different windows",
+        f"TABLE hours AS {PER_TEAM}": None,
+        "TABLE totals AS SELECT team, SUM(x) FROM events GROUP BY team": None,
+    }
+    cluster.sql(
+        "CREATE STREAM w (id STRING KEY, n INT) WITH (window_type='TUMBLING', window_size='1 MINUTE')"
+    )
+    with earlier_release(cluster, monkeypatch), monkeypatch.context() as patch:
+        patch.setattr(planner, "check_windowed_keys", lambda *_: None)
+        cluster.sql(";".join(f"CREATE {query}" for query in queries))
+    for query, effect in queries.items():
+        kind, name, _ = query.split(maxsplit=2)
+        warnings = list(map(str, cluster.sql(f"SELECT * FROM {name}").warnings))
+        assert [warning.count(effect) for warning in warnings] == [1] * bool(effect)
+        if name == "sums":
+            assert warnings[0].endswith(f"DROP {kind} {name} DELETE TOPIC and create it again")
+            cluster.sql(f"DROP {kind} {name} DELETE TOPIC; CREATE {query}")
+            assert not cluster.sql(f"SELECT * FROM {name}").warnings
+
+
 # -- ignored records -----------------------------------------------------------------------------------------
 
 TOMBSTONES = "without a value (tombstones)"

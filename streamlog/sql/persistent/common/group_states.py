@@ -24,7 +24,7 @@ from streamlog.sql.parsing.tree_transforms import shape
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
-from streamlog.sql.semantics import FOURTH_SEMANTICS
+from streamlog.sql.semantics import FOURTH_SEMANTICS, note_outdated
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import has_none
@@ -118,7 +118,11 @@ class GroupStates:
         is_exact = needs_values(about, types)
         takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
         is_new = self._rows.semantics > FOURTH_SEMANTICS
-        is_mixed = is_new and (types[0].may_have_fractions or types[0].name == ANY)
+        may_be_mixed = types[0].may_have_fractions or types[0].name == ANY
+        is_mixed = is_new and may_be_mixed
+        is_rounded = may_be_mixed or (types[0].name == "DOUBLE" and not self._is_standard)
+        if not is_new and is_rounded and self._is_table and about.name in ("SUM", "AVG"):
+            note_outdated("a sum or average does not recover from a NaN, an infinity or a very large value")
         has_floats = is_mixed or (is_new and types[0].name == "DOUBLE")
         has_own_state = self._is_table and (
             is_sorted(fold) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))

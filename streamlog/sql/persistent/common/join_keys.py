@@ -11,13 +11,20 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.functions.types import ANY, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
-from streamlog.sql.semantics import THIRD_SEMANTICS
+from streamlog.sql.semantics import SEMANTICS, THIRD_SEMANTICS, note_outdated
 
 MIRRORED_KINDS: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 
 
 def have_equal_keys(left: SqlType, right: SqlType, semantics: int) -> bool:
     """Return whether equal values of two types serialize to equal keys. 7 and 7.0 do not, nor do 7.5 and 7.50."""
+    are_equal = _have_equal_keys(left, right, semantics)
+    if are_equal and not _have_equal_keys(left, right, SEMANTICS):
+        note_outdated(f"a join of {left} with {right} can miss equal values")
+    return are_equal
+
+
+def _have_equal_keys(left: SqlType, right: SqlType, semantics: int) -> bool:
     names = {"BIGINT" if type.name == "INTEGER" else type.name for type in (left, right)}
     if semantics > THIRD_SEMANTICS and ANY in names and not names.isdisjoint(("DOUBLE", "DECIMAL", "BYTES")):
         return False  # As ANY, 7.0 is serialized as 7 and bytes as base64.
@@ -25,7 +32,7 @@ def have_equal_keys(left: SqlType, right: SqlType, semantics: int) -> bool:
         pairs = (
             zip(_inner_types(left), _inner_types(right), strict=False) if semantics > THIRD_SEMANTICS else ()
         )
-        return left.scale == right.scale and all(have_equal_keys(*pair, semantics) for pair in pairs)
+        return left.scale == right.scale and all(_have_equal_keys(*pair, semantics) for pair in pairs)
     return ANY in names or ("STRING" in names and (left.is_from_text or right.is_from_text))
 
 

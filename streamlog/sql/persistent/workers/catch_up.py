@@ -23,9 +23,10 @@ from streamlog.errors import AuthorizationError, StreamlogTimeoutError
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
-from streamlog.sql.persistent.planner import can_hold_results, parsed_query, query_of
+from streamlog.sql.persistent.planner import Planner, can_hold_results, parsed_query, query_of
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
+from streamlog.sql.semantics import SEMANTICS
 from streamlog.streams.running.writers import Committed, Writers
 
 if TYPE_CHECKING:
@@ -77,6 +78,7 @@ class CatchUp:
         self,
         cluster: Cluster,
         catalogue: Catalogue,
+        planner: Planner,
         statuses: QueryStatuses,
         workers: Workers,
         chains: Chains,
@@ -84,6 +86,9 @@ class CatchUp:
     ) -> None:
         self.cluster, self.catalogue, self.statuses, self.workers = cluster, catalogue, statuses, workers
         self._chains, self._group = chains, group
+        self._planner = planner
+        self._outdated: dict[str, tuple[int, list[str]]] = {}
+        """For each query, a revision and the effects of the outdated rules that it has."""
         self._confirmed: dict[str, _Confirmed] = {}
 
     def __call__(self, entries: Iterable[CatalogueEntry]) -> None:
@@ -100,6 +105,7 @@ class CatchUp:
                 pass
             done.add(entry.name)
             self._check_clock(entry)
+            self._check_rules(entry)
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
             if (worker is not None and worker.has_unpublished) or self.statuses.existed(entry.name):
@@ -111,6 +117,24 @@ class CatchUp:
             target = entry if entry.into is None else self.catalogue.find(entry.into)
             if target is not None and target.declared.kind == "TABLE":
                 warn([ResultWarning(f"query {entry.name}: {never_expires(call)}", 0)])
+
+    def _check_rules(self, entry: CatalogueEntry) -> None:
+        """Warn if a query keeps rules of an earlier release that can make its result wrong."""
+        if entry.semantics == SEMANTICS:
+            return
+        name, revision = entry.name, self.catalogue.revision(entry.name)
+        if name not in self._outdated or self._outdated[name][0] != revision:
+            self._outdated[name] = revision, self._planner.outdated_rules(entry)
+        target = entry if entry.into is None else self.catalogue.find(entry.into)
+        if target is not None and (effects := self._outdated[name][1]):
+            drop = f"DROP {target.declared.kind} {target.name} DELETE TOPIC"
+            advice = (
+                f"{drop} and create it" if entry.into is None else f"TERMINATE it, {drop} and create both"
+            )
+            message = (
+                f"query {name} keeps the rules of the earlier release that created it: {'; '.join(effects)}"
+            )
+            warn([ResultWarning(f"{message}. To recompute it from its input, {advice} again", 0)])
 
     def _check_chain(self, entry: CatalogueEntry, done: set[str]) -> _Chain:
         """Read the progress of the queries upstream, and warn of stopped ones that hold results back.
