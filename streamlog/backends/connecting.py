@@ -24,7 +24,8 @@ def connect(url: str, **options: Any) -> Cluster:
             `security_protocol="SASL_SSL"`. With a Kafka URL, the arguments of `open` are ignored.
             `schema_registry_url` makes `cluster.schemas` and the serdes use the schema registry at that
             address, which may include `user:password@`. `schema_registry_timeout` is the number of seconds
-            for which requests to it are retried, 30 by default.
+            for which requests to it are retried, 30 by default. `schema_registry_ssl_ca_location` is the
+            PEM file of its private CA, and `bearer_auth_token` is a token to send instead of a password.
 
     Returns:
         The cluster.

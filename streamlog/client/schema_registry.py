@@ -30,24 +30,30 @@ class RegisteredSchema(msgspec.Struct, frozen=True):
     """A schema in the registry.
 
     Attributes:
-        id: The number that precedes each value written with the schema. All subjects share it.
-        guid: A UUID that is derived from the schema, and that record headers use instead of the id.
+        id: The number that precedes each value written with the schema. All subjects of a context share it.
+        guid: A UUID that is derived from the schema, and that record headers use instead of the id. None if
+            a remote registry has no GUIDs.
         type: `"AVRO"`, `"PROTOBUF"` or `"JSON"`.
         schema: The text of the schema.
         references: The schemas that it depends on.
         subject: The subject, or None if the schema was looked up by its id or GUID.
         version: The version within the subject, or None likewise.
         deleted: Whether this version has been soft-deleted.
+        context: The context of Confluent's registry in which the id is valid, such as `".staging"`.
+        rules: The name and type of each rule of Confluent's registry that writers must apply, such as the
+            encryption of a field. streamlog applies none, so it does not write with a schema that has any.
     """
 
     id: int
-    guid: str
+    guid: str | None
     type: str
     schema: str
     references: tuple[SchemaReference, ...] = ()
     subject: str | None = None
     version: int | None = None
     deleted: bool = False
+    context: str = "."
+    rules: tuple[str, ...] = ()
 
 
 class Compatibility(msgspec.Struct, frozen=True):
@@ -246,6 +252,8 @@ class SchemaRegistry(Protocol):
             SchemaNotFoundError: The subject or version does not exist, or is already soft-deleted.
             SchemaRegistryError: Another schema refers to it, or a permanent deletion was not preceded by a
                 soft one.
+            SchemaRegistryUnavailableError: A remote registry did not confirm the deletion, which may have
+                taken effect. The request is not repeated.
         """
 
     def decode(self, record: Record, *, key: bool = False) -> Decoded | None:

@@ -67,7 +67,7 @@ class Decoder:
         """`find` looks up ids and GUIDs, and `parse` resolves a schema's references and parses it."""
         self._find, self._parse = find, parse
         self._schemas: dict[bytes, RegisteredSchema] = {}
-        self._parsed: dict[int, Parsed] = {}
+        self._parsed: dict[tuple[str, int], Parsed] = {}
 
     def schemas(self, wanted: Iterable[bytes]) -> dict[bytes, RegisteredSchema]:
         """Return the schemas of those frames that have a known id or GUID."""
@@ -79,9 +79,10 @@ class Decoder:
 
     def parsed(self, schema: RegisteredSchema) -> Parsed:
         """Return a schema in parsed form."""
-        if schema.id not in self._parsed:
-            self._parsed[schema.id] = self._parse(schema)
-        return self._parsed[schema.id]
+        key = schema.context, schema.id
+        if key not in self._parsed:
+            self._parsed[key] = self._parse(schema)
+        return self._parsed[key]
 
     def writer(self, data: bytes) -> tuple[Writer, int]:
         """Return the writer of framed data, and the position of its content. Raise ValueError if it has none."""

@@ -11,11 +11,13 @@ from msgspec.structs import replace
 
 from streamlog.client.schema_registry import Decoded, RegisteredSchema, SchemaReference, SchemaRegistry
 from streamlog.errors import SerializationError
-from streamlog.errors.schemas import SchemaNotFoundError
+from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
 from streamlog.record import Record
+from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.arguments import dependencies_of
 from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_registered
+from streamlog.schemas.documents import context_of
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
 from streamlog.values.shapes import Misfit, decode_exactly, to_json
@@ -33,6 +35,15 @@ class Registry(SchemaRegistry):
     def may_have_schemas(self) -> bool:
         """False if it is known, without a request, that nothing is registered."""
         return True
+
+    def in_context(self, context: str) -> Registry:
+        """Return the registry whose ids and plain subjects are those of one of Confluent's contexts."""
+        return self
+
+    def for_subject(self, subject: str | None) -> Registry:
+        """Return the registry of the context that a subject names, or else this one."""
+        context = context_of(subject, "")
+        return self.in_context(context) if context else self
 
     def find(self, ids: list[int | str]) -> list[RegisteredSchema | None]:
         """Return the schema of each id or GUID, or None for one that is unknown."""
@@ -56,7 +67,14 @@ class Registry(SchemaRegistry):
         return dependencies_of(references, lambda subject, version: self.get(subject, version, deleted=True))
 
     def _parse(self, schema: RegisteredSchema) -> Parsed:
-        return parse(schema.type, schema.schema, self.dependencies(schema.references))
+        if schema.rules:
+            message = (
+                "the schema %d has rules that streamlog does not apply, so values are read as stored: %s"
+            )
+            Logger("streamlog.schemas").log(WARNING, message, schema.id, ", ".join(schema.rules))
+        return parse(
+            schema.type, schema.schema, self.in_context(schema.context).dependencies(schema.references)
+        )
 
     def writer(self, schema: RegisteredSchema, message: str | None = None) -> Writer:
         """Return what is needed to write with a schema. `message` selects a Protobuf message by name."""
@@ -123,9 +141,30 @@ def registry_of(cluster: Any) -> Registry:
     return cast(Registry, cluster.schemas)
 
 
+def check_rules(schema: RegisteredSchema | None, applied: tuple[str, ...] = ()) -> None:
+    """Raise SchemaRegistryError if a schema has rules for writers, other than those already `applied`."""
+    if schema is not None and (rules := [rule for rule in schema.rules if rule not in applied]):
+        raise SchemaRegistryError(
+            f"cannot write data of {schema.subject or f'the schema {schema.id}'}: it has rules that streamlog "
+            f"cannot apply: {', '.join(rules)}; write it with Confluent's serializers",
+            error_code=42205,
+        )
+
+
 def prefix_of(writer: Writer, uses_guid: bool = False) -> bytes:
-    """Return the bytes that precede the data of a writer."""
-    frame = frames.guid_frame(writer.schema.guid) if uses_guid else frames.id_frame(writer.schema.id)
+    """Return the bytes that precede the data of a writer.
+
+    Raises:
+        SchemaRegistryError: The schema has rules, or lacks the GUID.
+    """
+    schema = writer.schema
+    check_rules(schema)
+    if uses_guid and schema.guid is None:
+        raise SchemaRegistryError(
+            f'id_in="header" needs a GUID, but the registry has none for {schema.subject}; use id_in="prefix"',
+            error_code=42205,
+        )
+    frame = frames.guid_frame(schema.guid) if uses_guid and schema.guid else frames.id_frame(schema.id)
     return frame + frames.indexes_frame(writer.indexes) if writer.indexes else frame
 
 

@@ -1,31 +1,28 @@
-"""A client of a registry with Confluent's REST API, such as Confluent's own, Karapace or streamlog's.
+"""A client of a registry with Confluent's REST API, such as Confluent's own, Karapace, Apicurio or streamlog's.
 
-A request that gets no valid response is retried with backoff. Only the registry's own "not found" makes an id
-unknown, so an outage or a wrong address is never mistaken for bad data.
+Invariants:
+ 1. Every field of a schema comes from the registry. One that the registry lacks, such as the GUID, stays empty.
+ 2. An id is unique only within a context, so each context has its own `RemoteRegistry` and caches.
+ 3. A follower forwards writes to the leader, but serves reads from its own copy, which lags. Its "not found"
+    is therefore not final for a schema that was just registered, or that a record or another schema names.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from os import getpid
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import quote, urlencode
+from urllib.parse import unquote
 
 import msgspec
 from msgspec.structs import replace
 
-from streamlog.client.cancellation import check_cancelled
-from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
+from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema, SchemaReference
 from streamlog.errors import UnsupportedOperationError
-from streamlog.errors.schemas import (
-    IncompatibleSchemaError,
-    InvalidSchemaError,
-    SchemaNotFoundError,
-    SchemaRegistryError,
-    SchemaRegistryUnavailableError,
-)
-from streamlog.runtime import WARNING, Logger, Runtime
-from streamlog.runtime.http_server import require
+from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
+from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.arguments import (
     LATEST,
     NUMBER_MAX,
@@ -34,109 +31,63 @@ from streamlog.schemas.arguments import (
     checked_level,
     checked_subject,
     checked_version,
-    references_of,
+    dependencies_of,
 )
+from streamlog.schemas.connection import NO_ENDPOINT, Connection
+from streamlog.schemas.documents import DEFAULT_CONTEXT, SchemaDocument, context_of
+from streamlog.schemas.formats.parsed import Dependencies
+from streamlog.schemas.formats.parsing import parse_new
 from streamlog.schemas.registry import Registry
-from streamlog.schemas.state import guid_of
 
 if TYPE_CHECKING:
     from streamlog.runtime.http_server import HttpServer
 
-REQUEST_SECONDS: Final = 15
-_BACKOFF_MS: Final = 50
-_BACKOFF_MS_MAX: Final = 1_000
-_MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
-_ERRORS: Final[Mapping[int, type[SchemaRegistryError]]] = {
-    409: IncompatibleSchemaError,
-    40901: IncompatibleSchemaError,
-    42201: InvalidSchemaError,
-    **dict.fromkeys((404, 40401, 40402, 40403, 40404, 40406, 40408), SchemaNotFoundError),
-}
+LAG_ATTEMPTS: Final = 6
+"""The attempts to read something that probably exists. The pauses between them add up to 1.55 seconds."""
+RECHECK_MS: Final = 60_000
+"""Binary data often looks like an id or GUID. This is the time for which a futile search is not repeated."""
 
 
-class Connection:
-    """Sends requests to one registry and retries them."""
+class _Registration(msgspec.Struct):
+    id: int
+    version: int | None = None
 
-    def __init__(self, url: str, credentials: str | None, timeout_ms: int, runtime: Runtime) -> None:
-        """`url` has no credentials. They are given as `user:password`."""
-        self._urllib3 = require("urllib3", "schema_registry_url", "schemas")
-        self.url, self._timeout_ms, self._runtime = url.rstrip("/"), timeout_ms, runtime
-        self._headers = {"Accept": f"{_MEDIA_TYPE}, application/json", "Content-Type": _MEDIA_TYPE}
-        if credentials is not None:
-            self._headers |= self._urllib3.make_headers(basic_auth=credentials)
-        self._pools: dict[int, Any] = {}
-        """The connections of each process, because a forked child must not use its parent's."""
 
-    def close(self) -> None:
-        """Close the idle connections."""
-        if (pool := self._pools.pop(getpid(), None)) is not None:
-            pool.clear()
+class _ContextId(msgspec.Struct):
+    id: int
+    context: str = DEFAULT_CONTEXT
 
-    def request(self, method: str, *path: object, body: Any = None, **flags: bool) -> Any:
-        """Return the JSON of a successful response. Raise SchemaRegistryError for any other outcome."""
-        query = urlencode({name: "true" for name, is_set in flags.items() if is_set})
-        url = "/".join([self.url, *(quote(str(part), safe="") for part in path)]) + (query and f"?{query}")
-        clock, backoff_ms = self._runtime.clock, _BACKOFF_MS
-        deadline_ms = clock.monotonic_ms() + self._timeout_ms
-        while True:
-            try:
-                return self._attempt(method, url, None if body is None else msgspec.json.encode(body))
-            except SchemaRegistryUnavailableError as error:
-                if not error.retriable or (left_ms := deadline_ms - clock.monotonic_ms()) <= 0:
-                    raise
-                if backoff_ms == _BACKOFF_MS:
-                    Logger("streamlog.schemas").log(WARNING, "%s; retrying", error)
-            check_cancelled()
-            self._runtime.waiter().wait(min(backoff_ms, left_ms))
-            backoff_ms = min(2 * backoff_ms, _BACKOFF_MS_MAX)
 
-    def _attempt(self, method: str, url: str, body: bytes | None) -> Any:
-        if (pool := self._pools.get(getpid())) is None:
-            pool = self._pools[getpid()] = self._urllib3.PoolManager(maxsize=8)
-        try:
-            response = pool.request(
-                method, url, body=body, headers=self._headers, retries=False, timeout=REQUEST_SECONDS
-            )
-        except self._urllib3.exceptions.HTTPError as error:
-            raise self.unavailable(str(error.__cause__ or error)) from error
-        status = response.status
-        try:
-            document = msgspec.json.decode(response.data)
-        except (msgspec.MsgspecError, UnicodeError):
-            document = None
-        if status == 200 and document is not None:
-            return document
-        code, message = (
-            document.get(key) if isinstance(document, dict) else None for key in ("error_code", "message")
-        )
-        if status in (401, 403):
-            hint = "check the user name and password in schema_registry_url"
-            raise self.unavailable(
-                f"HTTP status {status}; {hint}", retriable=False, error_code=code or status
-            )
-        if status >= 500 or status in (408, 429):
-            raise self.unavailable(f"HTTP status {status}: {message or response.reason}")
-        if not isinstance(code, int):
-            raise self.unavailable(
-                f"the response, with HTTP status {status}, is not that of a schema registry"
-            )
-        facts = {"messages": (str(message),)} if status == 409 else {}
-        raise _ERRORS.get(code, SchemaRegistryError)(str(message), error_code=code, **facts)
+class _Verdict(msgspec.Struct):
+    is_compatible: bool
+    messages: tuple[str, ...] | None = None
+    warnings: tuple[str, ...] | None = None
 
-    def unavailable(self, reason: str, **facts: object) -> SchemaRegistryUnavailableError:
-        """Create the error for a request that got no usable response."""
-        return SchemaRegistryUnavailableError(
-            f"the schema registry at {self.url} is unavailable: {reason}", **facts
-        )
+
+class _Level(msgspec.Struct, rename="camel"):
+    compatibility_level: str
 
 
 class RemoteRegistry(Registry):
-    """A registry in another process. `SchemaRegistry` documents the methods."""
+    """One context of a registry in another process. `SchemaRegistry` documents the methods."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(
+        self,
+        connection: Connection,
+        context: str | None = None,
+        contexts: dict[str, RemoteRegistry] | None = None,
+    ) -> None:
+        """Without a `context`, use that of the URL. `contexts` is shared by the objects of one connection."""
         super().__init__()
         self._connection, self._request = connection, connection.request
+        in_url = re.search(r"/contexts/:?\.?([^/:]*):?$", unquote(connection.url))
+        self._context = context or f".{in_url[1] if in_url else ''}"
+        self._prefix = f":{context}:" if context else ""
+        self._contexts = contexts or {self._context: self}
         self._by_id: dict[int | str, RegisteredSchema] = {}
+        self._waits_from_ms = self._tries_guids_from_ms = connection.clock.monotonic_ms()
+        self._elsewhere: set[str] = set()
+        """The subjects that were reported to exist only in another context."""
 
     def __repr__(self) -> str:
         return f"<SchemaRegistry at {self._connection.url}>"
@@ -145,63 +96,197 @@ class RemoteRegistry(Registry):
         """Close the connections."""
         self._connection.close()
 
-    def _schema(self, document: Any, **known: Any) -> RegisteredSchema:
-        """Convert a response to a schema, and cache it. Older registries send no GUID."""
-        try:
-            fields = {**known, **{name: value for name, value in document.items() if value is not None}}
-            text, references = fields["schema"], references_of(fields.get("references", ()))
-            guid = fields.get("guid") or guid_of(text, references)
-            content = RegisteredSchema(
-                int(fields["id"]), guid, fields.get("schemaType", "AVRO"), text, references
-            )
-        except (AttributeError, KeyError, TypeError, ValueError):
-            raise self._connection.unavailable("the response is not a schema", retriable=False) from None
-        self._by_id[content.id] = self._by_id[guid] = content
-        return replace(
-            content,
-            subject=fields.get("subject"),
-            version=fields.get("version"),
-            deleted=fields.get("deleted", False),
+    # -- contexts ----------------------------------------------------------------------------------------
+
+    def in_context(self, context: str) -> RemoteRegistry:
+        if context not in self._contexts:
+            self._contexts.setdefault(context, RemoteRegistry(self._connection, context, self._contexts))
+        return self._contexts[context]
+
+    def _qualified(self, subject: str) -> str:
+        """Return the name under which the registry knows a subject of this context."""
+        return subject if checked_subject(subject).startswith(":.") else self._prefix + subject
+
+    def _in_own_context(self, subject: str, schema: RegisteredSchema) -> RegisteredSchema:
+        """Reject what Confluent's registry returns for a missing subject: its namesake in another context."""
+        if schema.context == context_of(subject, self._context):
+            return schema
+        message = (
+            f"subject {subject!r} was found only in the context {schema.context}, whose ids have other meanings; "
+            f"to use that context, add /contexts/{schema.context} to schema_registry_url"
         )
+        if subject not in self._elsewhere:
+            self._elsewhere.add(subject)
+            Logger("streamlog.schemas").log(WARNING, "%s", message)
+        raise SchemaNotFoundError(message, error_code=40401)
+
+    # -- ids ---------------------------------------------------------------------------------------------
 
     def find(self, ids: list[int | str]) -> list[RegisteredSchema | None]:
-        return [self._by_id.get(id) or self._fetched(id) for id in ids]
+        found = {id: self._by_id.get(id) for id in ids}
+        clock = self._connection.clock
+        waits = clock.monotonic_ms() >= self._waits_from_ms
+        for _ in self._connection.attempts(LAG_ATTEMPTS if waits else 1):
+            found |= {
+                id: self._fetched(id) for id, schema in found.items() if not schema and self._may_exist(id)
+            }
+            if all(schema or not self._may_exist(id) for id, schema in found.items()):
+                break
+        else:
+            if waits:
+                self._waits_from_ms = clock.monotonic_ms() + RECHECK_MS
+        return [found[id] for id in ids]
+
+    def _may_exist(self, id: int | str) -> bool:
+        if isinstance(id, str):
+            return self._connection.clock.monotonic_ms() >= self._tries_guids_from_ms
+        return 0 < id <= NUMBER_MAX
 
     def _fetched(self, id: int | str) -> RegisteredSchema | None:
         try:
             if isinstance(id, str):
-                document = self._request("GET", "schemas", "guids", id)
-                if isinstance(document, dict) and not document.get(
-                    "id"
-                ):  # Confluent's has a resource for that
-                    document["id"] = self._request("GET", "schemas", "guids", id, "ids")[0]["id"]
-                return self._by_id[self._schema(document, guid=id).id]
-            if not 0 < id <= NUMBER_MAX:
-                return None
-            return self._by_id[self._schema(self._request("GET", "schemas", "ids", id), id=id).id]
-        except SchemaNotFoundError as error:
-            if error.error_code == 404 and not isinstance(id, str):
-                raise self._connection.unavailable(
-                    f"{error}; check the URL's path", retriable=False
-                ) from None
+                schema = self._by_guid(id)
+            else:
+                query = {"subject": self._prefix}
+                document = self._request("GET", "schemas", "ids", id, result=SchemaDocument, query=query)
+                schema = document.registered(id, self._context)
+        except SchemaRegistryError as error:
+            if error.error_code not in NO_ENDPOINT:
+                if not isinstance(error, SchemaNotFoundError):
+                    raise
+            elif isinstance(id, str):
+                self._tries_guids_from_ms = self._connection.clock.monotonic_ms() + RECHECK_MS
+            else:
+                raise self._connection.unavailable(str(error), retriable=False) from None
             return None
+        self._by_id[id] = schema
+        return schema
+
+    def _by_guid(self, guid: str) -> RegisteredSchema:
+        if not re.fullmatch("[0-9A-Fa-f-]+", guid):  # the registry would report a missing endpoint
+            raise SchemaNotFoundError(f"{guid!r:.80} is not a GUID")
+        path = ("schemas", "guids", guid)
+        document: SchemaDocument = self._request("GET", *path, result=SchemaDocument, is_optional=True)
+        if document.id:
+            return replace(
+                document.registered(document.id, context_of(document.subject, self._context)), guid=guid
+            )
+        places = self._request("GET", *path, "ids", result=list[_ContextId])  # Confluent's registry
+        if not places:
+            raise SchemaNotFoundError(f"the schema {guid} has no id")
+        place = min(places, key=lambda place: place.context != self._context)
+        return replace(document.registered(place.id, place.context), guid=guid)
+
+    # -- subjects ----------------------------------------------------------------------------------------
+
+    def _schema(self, document: SchemaDocument, subject: str) -> RegisteredSchema:
+        """Convert a complete description of a version, and cache it under its id and GUID."""
+        if not document.id or not document.version:
+            raise self._connection.unavailable("the response has no id or version", retriable=False)
+        context = context_of(document.subject, context_of(subject, self._context))
+        content, cache = document.registered(document.id, context), self.in_context(context)._by_id
+        cache[content.id] = cache[content.guid or content.id] = content
+        return document.registered(document.id, context, document.subject or subject, document.version)
+
+    def _version(self, subject: str, version: int | str | None, deleted: bool = False) -> RegisteredSchema:
+        path = ("subjects", self._qualified(subject), "versions", *_version_path(version))
+        return self._schema(
+            self._request("GET", *path, result=SchemaDocument, query={"deleted": deleted}), subject
+        )
+
+    def _despite_lag(
+        self, read: Callable[[], RegisteredSchema], attempts_max: int | None
+    ) -> RegisteredSchema:
+        """Repeat a read until it finds its schema. Raise its last SchemaNotFoundError otherwise."""
+        for _ in self._connection.attempts(attempts_max):
+            try:
+                return read()
+            except SchemaNotFoundError as error:
+                failure = error
+        raise failure
+
+    def dependencies(self, references: tuple[SchemaReference, ...]) -> Dependencies:
+        def referenced(subject: str, version: int) -> RegisteredSchema:
+            schema = self._despite_lag(partial(self._version, subject, version, True), LAG_ATTEMPTS)
+            if schema.context == self._context:
+                return schema
+            # A reference without a context is in that of the schema that has it.
+            qualified = [
+                one
+                if one.subject.startswith(":.")
+                else one._replace(subject=f":{schema.context}:{one.subject}")
+                for one in schema.references
+            ]
+            return replace(schema, references=tuple(qualified))
+
+        return dependencies_of(references, referenced)
 
     def register(
         self, subject: str, schema: str | Mapping[str, Any], type: str = "AVRO", references: References = ()
     ) -> RegisteredSchema:
-        body = _body(candidate_of(schema, type, references))
-        document = self._request("POST", "subjects", checked_subject(subject), "versions", body=body)
-        if not isinstance(document, dict) or not (document.get("schema") and document.get("version")):
-            document = self._request(
-                "POST", "subjects", subject, body=body
-            )  # older registries send only the id
-        return self._schema(document, subject=subject)
+        candidate, path = (
+            candidate_of(schema, type, references),
+            ("subjects", self._qualified(subject), "versions"),
+        )
+        response = self._request("POST", *path, body=_body(candidate))
+        registration = self._connection.converted(response, _Registration)
+        if registration.version and response.get("schema"):
+            with suppress(SchemaRegistryError):  # let this node catch up, for the reads that follow
+                self._despite_lag(partial(self._version, subject, registration.version), LAG_ATTEMPTS)
+            return self._schema(self._connection.converted(response, SchemaDocument), subject)
+        try:  # most registries send only the id
+            return self._despite_lag(partial(self._with_id, subject, candidate, registration.id), None)
+        except SchemaNotFoundError as error:
+            raise self._connection.unavailable(
+                f"it has registered the id {registration.id} for {subject}, but does not return it yet: {error}"
+            ) from None
+
+    def _with_id(self, subject: str, candidate: Candidate, id: int) -> RegisteredSchema:
+        """Find the version that a registration has returned the id of. A lookup may match another, or none."""
+        for read in (partial(self._matching, subject, candidate), partial(self._version, subject, LATEST)):
+            with suppress(SchemaNotFoundError):
+                if (schema := read()).id == id and schema.context == context_of(subject, self._context):
+                    return schema
+        raise SchemaNotFoundError("no version has that id")
 
     def lookup(
         self, subject: str, schema: str | Mapping[str, Any], type: str = "AVRO", references: References = ()
     ) -> RegisteredSchema:
-        body = _body(candidate_of(schema, type, references))
-        return self._schema(self._request("POST", "subjects", checked_subject(subject), body=body))
+        return self._in_own_context(subject, self._matching(subject, candidate_of(schema, type, references)))
+
+    def _matching(self, subject: str, candidate: Candidate) -> RegisteredSchema:
+        path = ("subjects", self._qualified(subject))
+        document: SchemaDocument = self._request("POST", *path, result=SchemaDocument, body=_body(candidate))
+        is_partial = (candidate.references and not document.references) or (
+            candidate.type != "AVRO" and not document.schema_type
+        )
+        if is_partial and document.version:  # Karapace omits the references here
+            return self._version(document.subject or subject, document.version)
+        return self._schema(document, subject)
+
+    def get(self, subject: str, version: int | str = "latest", *, deleted: bool = False) -> RegisteredSchema:
+        return self._in_own_context(subject, self._version(subject, version, deleted))
+
+    def subjects(self, *, deleted: bool = False) -> list[str]:
+        return sorted(self._request("GET", "subjects", result=list[str], query={"deleted": deleted}))
+
+    def versions(self, subject: str, *, deleted: bool = False) -> list[int]:
+        path = ("subjects", self._qualified(subject), "versions")
+        return sorted(self._request("GET", *path, result=list[int], query={"deleted": deleted}))
+
+    def delete(self, subject: str, version: int | str | None = None, *, permanent: bool = False) -> list[int]:
+        # A second request would delete the next "latest", or report that there is nothing to delete.
+        path = (
+            "subjects",
+            self._qualified(subject),
+            *(() if version is None else ("versions", *_version_path(version))),
+        )
+        found = self._request(
+            "DELETE", *path, result=list[int] | int, query={"permanent": permanent}, is_idempotent=False
+        )
+        return found if isinstance(found, list) else [found]
+
+    # -- compatibility -----------------------------------------------------------------------------------
 
     def check(
         self,
@@ -212,39 +297,60 @@ class RemoteRegistry(Registry):
         *,
         version: int | str | None = None,
     ) -> Compatibility:
-        path = ("subjects", checked_subject(subject), "versions", *_version_path(version))
-        body = _body(candidate_of(schema, type, references))
-        found = self._request("POST", "compatibility", *path, body=body, verbose=True)
-        return Compatibility(
-            found["is_compatible"], tuple(found.get("messages") or ()), tuple(found.get("warnings") or ())
+        candidate = candidate_of(schema, type, references)
+        try:
+            return self._verdict(subject, candidate, version)
+        except SchemaRegistryError as error:
+            if version is not None or error.error_code not in NO_ENDPOINT:
+                raise
+        # Karapace and Apicurio compare only with a given version.
+        if self.latest(subject) is None:
+            registry = self.for_subject(subject)
+            parse_new(candidate.type, candidate.text, registry.dependencies(candidate.references))
+            return Compatibility(True)
+        verdict = self._verdict(subject, candidate, LATEST)
+        if verdict and self.compatibility(subject).endswith("_TRANSITIVE"):
+            earlier = (
+                self._verdict(subject, candidate, one) for one in reversed(self.versions(subject)[:-1])
+            )
+            return next((other for other in earlier if not other), verdict)
+        return verdict
+
+    def _verdict(self, subject: str, candidate: Candidate, version: int | str | None) -> Compatibility:
+        path = ("compatibility", "subjects", self._qualified(subject), "versions", *_version_path(version))
+        found = self._request(
+            "POST",
+            *path,
+            result=_Verdict,
+            body=_body(candidate),
+            query={"verbose": True},
+            is_optional=version is None,
         )
-
-    def get(self, subject: str, version: int | str = "latest", *, deleted: bool = False) -> RegisteredSchema:
-        path = ("subjects", checked_subject(subject), "versions", *_version_path(version))
-        return self._schema(self._request("GET", *path, deleted=deleted))
-
-    def subjects(self, *, deleted: bool = False) -> list[str]:
-        return sorted(self._request("GET", "subjects", deleted=deleted))
-
-    def versions(self, subject: str, *, deleted: bool = False) -> list[int]:
-        return sorted(self._request("GET", "subjects", checked_subject(subject), "versions", deleted=deleted))
+        return Compatibility(found.is_compatible, found.messages or (), found.warnings or ())
 
     def compatibility(self, subject: str | None = None) -> str:
-        return str(self._request("GET", *_config_path(subject), defaultToGlobal=True)["compatibilityLevel"])
+        try:
+            found = self._request(
+                "GET", *self._config_path(subject), result=_Level, query={"defaultToGlobal": True}
+            )
+        except SchemaNotFoundError:
+            if subject is None:
+                raise
+            return self.compatibility()  # Karapace and Apicurio have no level for a subject without versions
+        return str(found.compatibility_level)
 
     def set_compatibility(self, level: str | None, subject: str | None = None) -> None:
         if level is not None:
-            self._request("PUT", *_config_path(subject), body={"compatibility": checked_level(level)})
+            self._request("PUT", *self._config_path(subject), body={"compatibility": checked_level(level)})
             return
         try:
-            self._request("DELETE", *_config_path(subject))
-        except SchemaNotFoundError:
-            pass  # it already has the default
+            self._request("DELETE", *self._config_path(subject), is_optional=True)
+        except SchemaNotFoundError as error:  # with an error code of its own, it already has the default
+            if error.error_code in NO_ENDPOINT:
+                raise
 
-    def delete(self, subject: str, version: int | str | None = None, *, permanent: bool = False) -> list[int]:
-        path = () if version is None else ("versions", *_version_path(version))
-        found = self._request("DELETE", "subjects", checked_subject(subject), *path, permanent=permanent)
-        return found if isinstance(found, list) else [found]
+    def _config_path(self, subject: str | None) -> tuple[str, ...]:
+        return ("config",) if subject is None else ("config", self._qualified(subject))
 
     def listen(
         self,
@@ -269,7 +375,3 @@ def _version_path(version: int | str | None) -> tuple[int | str, ...]:
         return ()
     number = checked_version(version)
     return ("latest" if number == LATEST else number,)
-
-
-def _config_path(subject: str | None) -> tuple[str, ...]:
-    return ("config",) if subject is None else ("config", checked_subject(subject))

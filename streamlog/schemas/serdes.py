@@ -11,7 +11,7 @@ from streamlog.schemas import frames
 from streamlog.schemas.arguments import Candidate
 from streamlog.schemas.decoding import mismatch
 from streamlog.schemas.models import Decode, Model, model_of
-from streamlog.schemas.registry import Registry, prefix_of
+from streamlog.schemas.registry import Registry, check_rules, prefix_of
 from streamlog.values.shapes import ANY, TypeShape
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class Bound:
     """The implementation of `serde.BoundSerde`. Any thread may use it."""
 
     def __init__(self, serde: SchemaSerde[Any], registry: Registry, topic: str, is_key: bool) -> None:
-        self._serde, self._registry = serde, registry
+        self._serde, self._registry = serde, registry.for_subject(serde.subject)
         self._model: Model | None = serde.model
         self.subject = serde.subject or f"{topic}-{'key' if is_key else 'value'}"
         self.header = frames.header_name(is_key)
@@ -46,6 +46,7 @@ class Bound:
             writer = self._registry.writer(self._registry.get(self.subject))
             encode: Callable[[Any], bytes] = writer.codec.encode
         else:
+            check_rules(self._registry.latest(self.subject))  # an older version or a new one may lack them
             writer = self._model.writer(self._registry, self.subject, self._register)
             encode = self._model.encoder(writer.codec)
         self.shape = writer.codec.shape
@@ -84,20 +85,20 @@ class Bound:
         """Register the schemas of data that is written to the topic unchanged."""
         found = self._registry.decoder.schemas({frames.frame_of(data) for data in column if data})
         for schema in sorted(found.values(), key=lambda schema: schema.id):
-            if (
-                schema.id not in self._adopted
-                and self._serde.auto_register
-                and not self._is_superseded(schema)
-            ):
-                self._registry.register(self.subject, schema.schema, schema.type, schema.references)
+            if schema.id in self._adopted:
+                continue
+            latest = self._registry.latest(self.subject)
+            check_rules(latest, schema.rules)
+            if self._serde.auto_register and not self._is_superseded(schema, latest):
+                added = self._registry.register(self.subject, schema.schema, schema.type, schema.references)
+                check_rules(added, schema.rules)
             self._adopted.add(schema.id)
 
-    def _is_superseded(self, schema: RegisteredSchema) -> bool:
+    def _is_superseded(self, schema: RegisteredSchema, latest: RegisteredSchema | None) -> bool:
         """Return whether the subject's latest version is newer than a schema, and can read its data.
 
         Partitions are read at different speeds. Registering the older schema now would make it the latest.
         """
-        latest = self._registry.latest(self.subject)
         if latest is None or latest.id < schema.id or latest.type != schema.type:
             return False
         decoder = self._registry.decoder

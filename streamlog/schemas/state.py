@@ -22,6 +22,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.schema_registry import RegisteredSchema, SchemaReference
+from streamlog.schemas.documents import DEFAULT_CONTEXT, SchemaDocument, context_of
 from streamlog.schemas.formats.parsing import identity_of
 from streamlog.schemas.frames import guid_text
 
@@ -44,21 +45,6 @@ class _Key(msgspec.Struct):
     version: int = 0
 
 
-class _Reference(msgspec.Struct):
-    name: str
-    subject: str
-    version: int
-
-
-class _Schema(msgspec.Struct, rename="camel"):
-    id: int
-    schema: str
-    guid: str | None = None
-    schema_type: str | None = None
-    references: list[_Reference] | None = None
-    deleted: bool = False
-
-
 class _Setting(msgspec.Struct, rename="camel"):
     compatibility_level: str | None = None
     mode: str | None = None
@@ -67,7 +53,7 @@ class _Setting(msgspec.Struct, rename="camel"):
 
 
 _decode_key: Final = msgspec.json.Decoder(_Key).decode
-_decode_schema: Final = msgspec.json.Decoder(_Schema).decode
+_decode_schema: Final = msgspec.json.Decoder(SchemaDocument).decode
 _decode_setting: Final = msgspec.json.Decoder(_Setting).decode
 
 
@@ -94,7 +80,7 @@ class State:
     def __init__(self) -> None:
         self.subjects: dict[str, dict[int, RegisteredSchema]] = {}
         self.uses: dict[int, dict[tuple[str, int], RegisteredSchema]] = {}
-        self.ids: dict[str, int] = {}
+        self.ids: dict[str | None, int] = {}
         self.levels: dict[str | None, str] = {}
         self.modes: dict[str | None, str] = {}
         self.id_max = 0
@@ -113,17 +99,14 @@ class State:
         except (msgspec.MsgspecError, OverflowError) as error:
             raise ValueError(str(error)) from None
 
-    def _put(self, subject: str, version: int, value: _Schema | None) -> None:
+    def _put(self, subject: str, version: int, value: SchemaDocument | None) -> None:
         new = None
         if value is not None:
-            references = tuple(
-                SchemaReference(reference.name, reference.subject, reference.version)
-                for reference in value.references or ()
-            )
-            guid, type = value.guid or guid_of(value.schema, references), value.schema_type or "AVRO"
-            new = RegisteredSchema(
-                value.id, guid, type, value.schema, references, subject, version, value.deleted
-            )
+            if value.id is None:
+                raise ValueError("the schema has no id")
+            new = value.registered(value.id, context_of(subject), subject, version)
+            if new.guid is None:
+                new = replace(new, guid=guid_of(new.schema, new.references))
         self._remove(subject, version)
         if new is not None:
             self._add(subject, version, new)
@@ -164,7 +147,15 @@ class State:
     def by_id(self, id: int | str) -> RegisteredSchema | None:
         """Return the schema with an id or GUID, without a subject and version, or None."""
         uses = self.uses.get(self.ids.get(id.lower(), -1) if isinstance(id, str) else id)
-        return replace(next(iter(uses.values())), subject=None, version=None, deleted=False) if uses else None
+        if not uses:
+            return None
+        # In the topic of Confluent's registry, each context numbers its schemas from 1.
+        meant = (
+            schema
+            for schema in uses.values()
+            if (schema.guid == id.lower() if isinstance(id, str) else schema.context == DEFAULT_CONTEXT)
+        )
+        return replace(next(meant, next(iter(uses.values()))), subject=None, version=None, deleted=False)
 
     def ids_of(self, identity: Identity) -> list[int]:
         """Return the ids of a schema. Only an import can give it more than one."""

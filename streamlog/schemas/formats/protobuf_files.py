@@ -65,6 +65,9 @@ _BUILT_IN: Final = {
     "confluent/type/decimal.proto": 'package: "confluent.type" message_type { '
     + _message("Decimal", "BYTES value", "UINT32 precision", "INT32 scale")
     + " }",
+    "confluent/type/variant.proto": 'package: "confluent.type" message_type { '
+    + _message("Variant", "BYTES metadata", "BYTES value")
+    + " }",
     "google/type/date.proto": 'package: "google.type" message_type { '
     + _message("Date", "INT32 year", "INT32 month", "INT32 day")
     + " }",

@@ -17,7 +17,7 @@ from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.schemas import frames
-from streamlog.schemas.registry import prefix_of, registry_of
+from streamlog.schemas.registry import Registry, check_rules, prefix_of, registry_of
 from streamlog.schemas.serdes import Bound
 from streamlog.streams.rows.formats import Bytes, Format, exact_format
 from streamlog.streams.rows.typedefs import Value
@@ -61,10 +61,14 @@ class SchemaFormat(Format):
         """The schemas that the keys of `topic` have been seen with."""
         self._header_frame = b""
 
+    @property
+    def _registry(self) -> Registry:
+        return registry_of(self._cluster()).for_subject(self.serde.subject)
+
     def bound(self, topic: str) -> Bound:
         """Return the serde for a topic."""
         if topic not in self._bound:
-            self._bound[topic] = Bound(self.serde, registry_of(self._cluster()), topic, self._is_key)
+            self._bound[topic] = Bound(self.serde, self._registry, topic, self._is_key)
         return self._bound[topic]
 
     def _decode_one(self, data: bytes) -> Value:
@@ -108,8 +112,9 @@ class SchemaFormat(Format):
 
     def _key_writer(self) -> tuple[bytes, Writer]:
         """Return the frame and the schema with which the keys of `topic` are written."""
-        registry, (keys, headers) = registry_of(self._cluster()), self._first_records()
+        registry, (keys, headers) = self._registry, self._first_records()
         for writer, (row, *_), _ in registry.decoder.column(keys, headers, is_key=True).groups:
+            check_rules(writer.schema)
             framed = frames.with_header_frame(keys[row] or b"", headers[row], frames.KEY_HEADER)
             return framed[: registry.decoder.writer(framed)[1]] if framed == keys[row] else b"", writer
         latest = registry.latest(f"{self.topic}-key")
@@ -132,7 +137,7 @@ class SchemaFormat(Format):
             self._check_versions(rows.keys, rows.headers, by_bytes=False)
 
     def _check_versions(self, keys: Bytes, headers: Sequence[Headers] | None, by_bytes: bool) -> None:
-        registry = registry_of(self._cluster())
+        registry = self._registry
         groups = registry.decoder.writers(keys, headers, is_key=True)
         if groups and not self._writers:  # the stores may hold keys that were read by an earlier run
             groups += registry.decoder.writers(*self._first_records(), is_key=True)
@@ -163,7 +168,7 @@ class SchemaFormat(Format):
         """Move each GUID from the start of a key or value to a header."""
         if max(filter(None, column), default=b"") < _GUID:
             return column, headers
-        name, writer = frames.header_name(self._is_key), registry_of(self._cluster()).decoder.writer
+        name, writer = frames.header_name(self._is_key), self._registry.decoder.writer
         column, listed = list(column), list(headers or [()] * len(column))
         for row, data in enumerate(column):
             if data is None or not data.startswith(_GUID):

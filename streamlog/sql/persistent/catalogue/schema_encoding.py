@@ -16,7 +16,7 @@ from streamlog.errors import SerializationError
 from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
-from streamlog.schemas.registry import prefix_of, registry_of
+from streamlog.schemas.registry import check_rules, prefix_of, registry_of
 from streamlog.schemas.tables import named
 from streamlog.sql.conversions import MISREAD, makes_nulls, report_nulls
 from streamlog.sql.formats.column_decoders import (
@@ -91,6 +91,7 @@ class SchemaRows:
     def _writer(self) -> Writer:
         registry, previous = self._registry, None
         latest = registry.latest(self._subject)
+        check_rules(latest)
         if latest is not None and latest.type == self._type:
             parsed: Any = registry.decoder.parsed(latest)
             messages = [name for name in self._messages() if parsed.indexes_of(name)]
