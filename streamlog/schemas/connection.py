@@ -145,9 +145,9 @@ class Connection:
                     method, target, body
                 )  # a proxy may have sent the first during an outage
                 if response.lacks_endpoint:
-                    code = 404 if response.status == 404 else 405
+                    missing = 404 if response.status == 404 else 405
                     message = f"the schema registry at {self.url} does not support {method} /{target}"
-                    raise _ERRORS.get(code, SchemaRegistryError)(message, error_code=code)
+                    raise _ERRORS.get(missing, SchemaRegistryError)(message, error_code=missing)
             elif response.document is not None:
                 raise self.unavailable(f"{response.message}; check the URL's path", retriable=False)
         status, document, code, message = response

@@ -16,7 +16,7 @@ from streamlog.schemas import classes
 from streamlog.schemas.arguments import Candidate, candidate_of
 from streamlog.schemas.decoding import Writer
 from streamlog.schemas.formats.parsed import Codec, Parsed
-from streamlog.schemas.formats.parsing import parse, parse_new, require_format
+from streamlog.schemas.formats.parsing import parse, require_format
 from streamlog.schemas.instances import fields_of_class, fields_of_instance, has_fields
 from streamlog.values.foreign_types import is_pydantic, pydantic_adapter
 from streamlog.values.shapes import Convert, Misfit, unexpected
@@ -43,8 +43,10 @@ class Model:
         from zlib import crc32
 
         self.candidate = candidate
-        if not candidate.references:
-            parse_new(candidate.type, candidate.text)
+        if (
+            not candidate.references
+        ):  # only a registration is strict, because a reader may copy a registered schema
+            parse(candidate.type, candidate.text)
         self.label = label or f"{crc32(repr(candidate).encode()):08x}"
         self.name = f"{_FUNCTIONS[candidate.type]}({self.label})"
 
@@ -69,7 +71,8 @@ class Model:
 
             def decode(data: bytes, start: int) -> Any:
                 value = codec.decode(data, start)
-                codec.check(value)
+                if not codec.problem:
+                    codec.check(value)
                 return value
 
             return decode

@@ -22,6 +22,7 @@ from fastavro.read import LOGICAL_READERS
 
 from streamlog.runtime import SystemRandom
 from streamlog.runtime.http_server import require
+from streamlog.schemas.formats.avro_leniency import with_valid_symbols, without_invalid_decimals
 from streamlog.schemas.formats.avro_names import (
     NAME,
     Named,
@@ -81,9 +82,7 @@ class AvroSchema(Parsed, Codec):
         document, own = loaded(_without_comments(text), "Avro schema"), {}
         self.root, self.text = resolved(document, own), dumped(document)
         self.named |= own
-        self._check_node(self.root)
-        for definition in self.named.values():
-            self._check_definition(definition)
+        self._check_structure()
         nesting = Nesting(self.root, self.named)
         self._is_recursive, self._nested = nesting.is_recursive, nesting.schema
         self._ambiguous = frozenset(nesting.ambiguous)
@@ -94,6 +93,15 @@ class AvroSchema(Parsed, Codec):
         self._for_columns: dict[int, Any] = {}
 
     # -- validation --------------------------------------------------------------------------------------
+
+    def _check_structure(self) -> None:
+        """Apply the checks that even a registered schema must pass, and ignore its invalid decimals."""
+        self._check_node(self.root)
+        for definition in self.named.values():
+            self._check_definition(definition)
+        self._declared = self.root, self.named
+        self.root = without_invalid_decimals(self.root)
+        self.named = {name: without_invalid_decimals(definition) for name, definition in self.named.items()}
 
     def _check_node(self, node: Any) -> None:
         if isinstance(node, list):
@@ -120,23 +128,47 @@ class AvroSchema(Parsed, Codec):
             raise invalid(f'enum {name} needs a list of "symbols"')
         seen = set()
         for symbol in names:
-            if not isinstance(symbol, str) or symbol in seen or not NAME.fullmatch(symbol):
+            if not isinstance(symbol, str) or symbol in seen:
                 raise invalid(f"the name {symbol!r:.80} in {name} is invalid or appears twice")
             seen.add(symbol)
         for field in definition["fields"] if kind == "record" else ():
             self._check_node(field["type"])
 
     def validate(self) -> None:
-        for definition in self.named.values():
-            for field in definition["fields"] if definition["type"] == "record" else ():
-                try:
-                    if "default" in field:
-                        self._checkers.of(field["type"])(
-                            self._checkers.default(field["type"], field["default"])
-                        )
-                except Misfit as error:
-                    where = f"field {field['name']!r} of {definition['name']}"
-                    raise invalid(f"the default of {where} does not match its type: {error}") from None
+        if self._declared != (self.root, self.named):
+            _parsed(Nesting(*self._declared).schema)  # fastavro explains what is wrong with the decimal
+        for name, definition in self.named.items():
+            if not all(map(NAME.fullmatch, name.split("."))):
+                raise invalid(f"{name!r:.80} is not a valid name")
+            fields = definition["fields"] if definition["type"] == "record" else ()
+            symbols = definition["symbols"] if definition["type"] == "enum" else ()
+            for symbol in (*symbols, *(field["name"] for field in fields)):
+                if not NAME.fullmatch(symbol):
+                    raise invalid(f"the name {symbol!r:.80} in {name} is invalid")
+            for field in fields:
+                if problem := self._default_problem(field):
+                    where = f"field {field['name']!r} of {name}"
+                    raise invalid(f"the default of {where} does not match its type: {problem}")
+
+    def _default_problem(self, field: dict[str, Any]) -> str | None:
+        try:
+            if "default" in field:
+                self._checkers.of(field["type"])(self._checkers.default(field["type"], field["default"]))
+        except Misfit as error:
+            return str(error)
+        return None
+
+    @cached_property
+    def _with_valid_defaults(self) -> Named:
+        """The named types without the invalid defaults that another registry has accepted."""
+        named = dict(self.named)
+        for name, definition in self.named.items():
+            if definition["type"] == "record":
+                fields = [dict(field) for field in definition["fields"]]
+                for field in filter(self._default_problem, fields):
+                    del field["default"]
+                named[name] = {**definition, "fields": fields}
+        return named
 
     # -- evolution ---------------------------------------------------------------------------------------
 
@@ -144,7 +176,10 @@ class AvroSchema(Parsed, Codec):
     def for_apache(self) -> Any:
         """The schema as an object of Apache's `avro` package."""
         library = require("avro.schema", "checking the compatibility of Avro schemas", "schemas")
-        return library.make_avsc_object(Nesting(self.root, self.named, logical=False, defaults=True).schema)
+        nested = Nesting(self.root, self.named, logical=False, defaults=True).schema
+        return library.make_avsc_object(
+            with_valid_symbols(nested, converts_values=False), validate_names=False
+        )
 
     def problems(self, writer: AvroSchema) -> list[str]:
         reader = self.for_apache
@@ -221,7 +256,7 @@ class AvroSchema(Parsed, Codec):
     @cached_property
     def for_resolution(self) -> Any:
         """The schema as fastavro needs it to read data of other versions."""
-        return _parsed(Nesting(self.root, self.named, defaults=True).schema)
+        return _parsed(Nesting(self.root, self._with_valid_defaults, defaults=True).schema)
 
     def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
         if self._is_recursive or self._ambiguous or len(column) < 4:
@@ -289,9 +324,9 @@ class AvroSchema(Parsed, Codec):
         node, buffer = field["type"], BytesIO()
         try:
             value = self._checkers.of(node)(self._checkers.default(node, field["default"]))
-            schemaless_writer(buffer, Nesting(node, self.named, logical=False).schema, value)
+            schemaless_writer(buffer, _parsed(Nesting(node, self.named, logical=False).schema), value)
             buffer.seek(0)
-            decoded = schemaless_reader(buffer, Nesting(node, self.named).schema, None)
+            decoded = schemaless_reader(buffer, _parsed(Nesting(node, self.named).schema), None)
         except (ValueError, OverflowError):  # another registry has accepted it
             return None
         return str(decoded) if type(decoded).__name__ == "UUID" else decoded
@@ -306,7 +341,7 @@ def _without_comments(text: str) -> str:
 
 def _parsed(schema: Any) -> Any:
     try:
-        return parse_schema(schema)
+        return parse_schema(with_valid_symbols(schema))
     except RecursionError:
         raise
     except Exception as error:

@@ -49,7 +49,7 @@ def resolved(schema: Any, named: Named, namespace: str = "") -> Any:
 def _defined(schema: dict[str, Any], named: Named, namespace: str) -> str:
     own = schema.get("namespace")
     name = _full_name(_name(schema, schema["type"]), own if isinstance(own, str) else namespace)
-    if name in PRIMITIVES or not all(map(NAME.fullmatch, name.split("."))):
+    if name in PRIMITIVES or not name.rpartition(".")[2]:
         raise invalid(f"{name!r:.80} is not a valid name")
     if name in named:
         raise invalid(f"{name} is defined twice")

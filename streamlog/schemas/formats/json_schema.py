@@ -46,6 +46,10 @@ _OF_SCHEMAS: Final = (
 _OF_NAMED_SCHEMAS: Final = (
     *("properties", "patternProperties", "dependentSchemas", "dependencies", "definitions", "$defs"),
 )
+_CONSTRAINTS: Final = (
+    *("required", "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "pattern"),
+    *("minLength", "maxLength", "minItems", "maxItems", "uniqueItems", "description", "examples", "$comment"),
+)
 _ALTERNATIVES_MAX: Final = 1_000
 _encode: Final = msgspec.json.Encoder(enc_hook=encode_hook, decimal_format="number").encode
 _decode: Final = msgspec.json.Decoder().decode
@@ -53,6 +57,15 @@ _decode: Final = msgspec.json.Decoder().decode
 
 def _invalid(problem: str) -> InvalidSchemaError:
     return InvalidSchemaError(f"invalid JSON Schema: {problem}")
+
+
+def _is_about_constraint(error: exceptions.ValidationError) -> bool:
+    """Return whether an error in a schema concerns only a keyword that decoding does not use."""
+    path = list(error.absolute_path)
+    if error.context:  # one of several alternatives, such as a schema or a list of schemas for "items"
+        return any(map(_is_about_constraint, error.context))
+    is_name = len(path) > 1 and path[-2] in _OF_NAMED_SCHEMAS
+    return error.validator == "format" or (bool(path) and path[-1] in _CONSTRAINTS and not is_name)
 
 
 class JsonSchema(Parsed, Codec):
@@ -72,11 +85,11 @@ class JsonSchema(Parsed, Codec):
         self.text = dumped(self.root)
         try:
             kind: Any = validators.validator_for(self.root, default=Draft7Validator)
-            kind.check_schema(self.root)
-        except exceptions.SchemaError as error:
-            raise _invalid(f"{error.message:.200} at {error.json_path}") from None
         except (TypeError, AttributeError):
             raise _invalid('"$schema" must be a string') from None
+        self.problem: str | None = None
+        """The first violation that does not prevent reading. Another registry may have accepted the schema."""
+        self._check_keywords(kind)
         self._draft = specification_with(kind.META_SCHEMA.get("$id", kind.META_SCHEMA.get("id", "")), DRAFT7)
         others = [(name, self._resource(loaded(other, f"schema {name}"))) for name, other in dependencies]
         registry: Any = Registry().with_resources(others)
@@ -84,6 +97,14 @@ class JsonSchema(Parsed, Codec):
         self._expanded: dict[int, list[dict[str, Any]]] = {}
         self._link(self.root, registry.resolver_with_root(self._resource(self.root)), set())
         self._validator = kind(self.root, registry=registry)
+
+    def _check_keywords(self, kind: Any) -> None:
+        """Raise InvalidSchemaError if a keyword that describes the structure of the values is invalid."""
+        for error in kind(kind.META_SCHEMA, format_checker=kind.FORMAT_CHECKER).iter_errors(self.root):
+            problem = f"{error.message:.200} at {error.json_path}"
+            if not _is_about_constraint(error):
+                raise _invalid(problem)
+            self.problem = self.problem or problem
 
     def _resource(self, document: Any) -> Any:
         return Resource.from_contents(document, self._draft)
@@ -100,10 +121,11 @@ class JsonSchema(Parsed, Codec):
                 try:
                     found = resolver.lookup(node["$ref"])
                 except Exception:
-                    raise _invalid(
+                    self.problem = self.problem or (
                         f"$ref {node['$ref']!r:.200} is neither in the schema nor among its references; "
                         "nothing is fetched from a URL, so register that schema and list it as a reference"
-                    ) from None
+                    )
+                    continue
                 if not isinstance(found.contents, (dict, bool)):
                     raise _invalid(f"$ref {node['$ref']!r:.200} does not refer to a schema")
                 self.targets[id(node)] = found.contents
@@ -112,6 +134,8 @@ class JsonSchema(Parsed, Codec):
                 pending.append((child, resolver.in_subresource(self._draft.create_resource(child))))
 
     def validate(self) -> None:
+        if self.problem:
+            raise _invalid(self.problem)
         for target in self.targets.values():
             chain = set()
             while id(target) in self.targets:
@@ -123,6 +147,8 @@ class JsonSchema(Parsed, Codec):
     def problems(self, writer: JsonSchema) -> list[str]:
         if writer.text == self.text and not self.targets:
             return []
+        if problem := self.problem or writer.problem:
+            return [f"an invalid schema cannot be compared: {problem}"]
         return Comparison(writer.targets | self.targets).problems(writer.root, self.root, "")
 
     # -- values ------------------------------------------------------------------------------------------
@@ -132,6 +158,8 @@ class JsonSchema(Parsed, Codec):
 
     def check(self, document: Any) -> None:
         """Raise Misfit unless decoded JSON is valid."""
+        if self.problem:
+            raise Misfit(f"it cannot be validated, because the schema is invalid: {self.problem}")
         error = exceptions.best_match(self._validator.iter_errors(document))
         if error is not None:
             raise Misfit(f"{error.message:.300}", *error.absolute_path)

@@ -7,9 +7,10 @@ from typing import Any, Final
 
 from google.protobuf.descriptor_pool import DescriptorPool
 
+from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.protobuf_evolution import file_problems
-from streamlog.schemas.formats.protobuf_files import File, file_of, imported, invalid, remember
+from streamlog.schemas.formats.protobuf_files import File, imported, invalid, registered_file_of, remember
 from streamlog.schemas.formats.protobuf_text import printed
 from streamlog.schemas.formats.protobuf_values import MessageCodec
 
@@ -25,8 +26,8 @@ class ProtobufSchema(Parsed):
     def __init__(self, text: str, dependencies: Dependencies) -> None:
         known: dict[str, File] = {}
         for name, other in dependencies:
-            known.setdefault(name, file_of(name, other, known))
-        file, pool = file_of(FILE_NAME, text, known), DescriptorPool()
+            known.setdefault(name, registered_file_of(name, other, known)[0])
+        (file, self._problem), pool = registered_file_of(FILE_NAME, text, known), DescriptorPool()
         try:
             for descriptor in (*imported(file.dependency, known, {}).values(), file):
                 pool.AddSerializedFile(descriptor.SerializeToString())
@@ -37,6 +38,10 @@ class ProtobufSchema(Parsed):
             raise invalid(str(error).rpartition("descriptor pool: ")[2]) from None
         remember(self.text, self._proto)
         self._codecs: dict[tuple[int, ...], MessageCodec] = {}
+
+    def validate(self) -> None:
+        if self._problem:
+            raise InvalidSchemaError(self._problem)
 
     @property
     def serialized(self) -> str:

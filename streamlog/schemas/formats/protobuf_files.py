@@ -33,6 +33,8 @@ _IMPORT: Final = re.compile(r"""import\s+(?:public\s+|weak\s+)?["']([^"'\n]+)["'
 _MAP_ENTRY: Final = re.compile(r"option\s+map_entry\s*=\s*true\s*;")
 _ENTRY_MARK: Final = "option no_standard_descriptor_accessor = true;"
 """Replaces `map_entry`, which Confluent's Java client writes out but protoc accepts only in the form `map<K, V>`."""
+_STRING_OR_COMMENT: Final = r""""(?:[^"\\\n]|\\.)*"|'(?:[^'\\\n]|\\.)*'|//[^\n]*|/\*.*?\*/"""
+_TOKEN: Final = re.compile(rf"{_STRING_OR_COMMENT}|[\w.+-]+|\S", re.DOTALL)
 _PRINTED_MAX: Final = 1_000
 _printed: dict[str, bytes] = {}
 """The descriptors of schemas that this process has printed, so that their text needs no compiling."""
@@ -132,6 +134,46 @@ def file_of(name: str, text: str, known: Mapping[str, File]) -> File:
             raise invalid(f"the import {other!r:.200} is not among the references")
     file.name = name
     return file
+
+
+def registered_file_of(name: str, text: str, known: Mapping[str, File]) -> tuple[File, str | None]:
+    """Like `file_of`, but accept custom options that are not imported, as Confluent's parser does.
+
+    Returns:
+        The descriptor, and the reason why protoc rejects the original text, if it does.
+    """
+    try:
+        return file_of(name, text, known), None
+    except InvalidSchemaError as error:
+        if 'Option "(' not in str(error):
+            raise
+        meta = "" if "confluent/meta.proto" in _IMPORT.findall(text) else ' import "confluent/meta.proto";'
+        return file_of(name, _without_custom_options(text) + meta, known), str(error)
+
+
+def _without_custom_options(text: str) -> str:
+    """Remove the comments and the custom options, except for Confluent's, which describe decimals."""
+    tokens = [token for token in _TOKEN.findall(text) if not token.startswith(("//", "/*"))]
+    kept: list[str] = []
+    depth = None  # of the brackets within the option that is being removed
+    for token, following in zip(tokens, [*tokens[1:], ""], strict=True):
+        if depth is None:
+            if (
+                token == "("
+                and kept[-1:] in (["option"], ["["], [","])
+                and not re.match(r"\.?confluent\.", following)
+            ):
+                depth = 0
+            else:
+                kept.append(token)
+        elif depth or token not in (";", ",", "]"):
+            depth += (token in ("{", "[")) - (token in ("}", "]"))
+        else:
+            depth = None
+            if token != ",":  # otherwise the next option takes its place
+                opening = kept.pop()
+                kept += ["]"] if opening == "," else []
+    return " ".join(kept)
 
 
 @lru_cache(256)
