@@ -268,10 +268,27 @@ def check_written_names(cls: Any) -> None:
                 raise unsupported(cls, "json_schema", reason)
 
 
-def json_schema_of(cls: Any) -> Any:
+def _pydantic_schema(cls: Any, marks_decimals: bool) -> Any:
+    from pydantic.json_schema import GenerateJsonSchema
+
+    class WithDecimals(GenerateJsonSchema):
+        """Marks decimals as msgspec does. pydantic's own schema for them is that of `float | str`."""
+
+        def decimal_schema(self, schema: Any) -> Any:
+            found = super().decimal_schema(schema)
+            for branch in found.get("anyOf", [found]):
+                if branch.get("type") == "string":
+                    branch["format"] = "decimal"
+            return found
+
+    generator = WithDecimals if marks_decimals else GenerateJsonSchema
+    return pydantic_adapter(cls).json_schema(schema_generator=generator)
+
+
+def json_schema_of(cls: Any, marks_decimals: bool = True) -> Any:
     """Return the JSON Schema of a class. Its objects are closed, so that a later version may add properties."""
     try:
-        schema = pydantic_adapter(cls).json_schema() if is_pydantic(cls) else msgspec.json.schema(cls)
+        schema = _pydantic_schema(cls, marks_decimals) if is_pydantic(cls) else msgspec.json.schema(cls)
     except Exception as error:
         raise unsupported(cls, "json_schema", error) from None
     definitions = schema.pop("$defs", {})

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from base64 import b64encode
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from os import PathLike
 from typing import TYPE_CHECKING, Any
@@ -12,6 +13,8 @@ import msgspec
 
 from streamlog.client import serde
 from streamlog.client.schema_registry import References, RegisteredSchema, SchemaReference
+from streamlog.errors import StreamlogError
+from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.schemas import classes
 from streamlog.schemas.arguments import Candidate, candidate_of
 from streamlog.schemas.decoding import Writer
@@ -59,6 +62,10 @@ class Model:
     def writer(self, registry: Registry, subject: str, register: Register) -> Writer:
         """Register the schema, and return what identifies it in a record."""
         return Writer(register(subject, self.candidate), self.parsed(registry).codec())
+
+    def earlier_writer(self, registry: Registry, subject: str) -> Writer | None:
+        """Return the writer for a different schema that an earlier release has registered for this model."""
+        return None
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
         """Return the function that validates and encodes a value."""
@@ -128,6 +135,21 @@ class JsonClass(Model):
     def __init__(self, cls: Any) -> None:
         super().__init__(candidate_of(classes.json_schema_of(cls), "JSON", ()), _label(cls))
         self.cls, self._json = cls, serde.json(cls)
+
+    def writer(self, registry: Registry, subject: str, register: Register) -> Writer:
+        try:
+            return super().writer(registry, subject, register)
+        except StreamlogError:  # this writer may not be allowed to add a version
+            if (earlier := self.earlier_writer(registry, subject)) is None:
+                raise
+            return earlier
+
+    def earlier_writer(self, registry: Registry, subject: str) -> Writer | None:
+        unmarked = candidate_of(classes.json_schema_of(self.cls, marks_decimals=False), "JSON", ())
+        with suppress(SchemaNotFoundError):
+            if unmarked != self.candidate:
+                return Writer(registry.lookup(subject, unmarked.text, "JSON"), self.parsed(registry).codec())
+        return None
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
         from streamlog.schemas.formats.json_schema import reject_non_finite

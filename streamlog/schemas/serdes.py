@@ -26,6 +26,7 @@ class Bound:
 
     def __init__(self, serde: SchemaSerde[Any], registry: Registry, topic: str, is_key: bool) -> None:
         self._serde, self._registry = serde, registry.for_subject(serde.subject)
+        self._is_key = is_key
         self._model: Model | None = serde.model
         self.subject = serde.subject or f"{topic}-{'key' if is_key else 'value'}"
         self.header = frames.header_name(is_key)
@@ -47,7 +48,9 @@ class Bound:
             encode: Callable[[Any], bytes] = writer.codec.encode
         else:
             check_rules(self._registry.latest(self.subject))  # an older version or a new one may lack them
-            writer = self._model.writer(self._registry, self.subject, self._register)
+            # A key with a new schema id would have other bytes, and so another partition.
+            earlier = self._model.earlier_writer(self._registry, self.subject) if self._is_key else None
+            writer = earlier or self._model.writer(self._registry, self.subject, self._register)
             encode = self._model.encoder(writer.codec)
         self.shape = writer.codec.shape
         self._writing = prefix_of(writer, self._uses_header), encode

@@ -201,6 +201,7 @@ _PROMOTIONS: Final[dict[tuple[str, str], Convert]] = {
     **{(kind, "boolean"): bool for kind in ("int", "long", "ulong")},
     **{("boolean", kind): int for kind in ("int", "long", "ulong")},
     ("string", "bytes"): str.encode,
+    ("any", "decimal"): lambda value: Decimal(str(value)),
     ("local", "timestamp"): lambda value: value.replace(tzinfo=timezone.utc),
     ("timestamp", "local"): lambda value: value.replace(tzinfo=None),
     ("date", "timestamp"): lambda value: datetime.combine(value, time(), timezone.utc),
@@ -235,7 +236,7 @@ def _lenient(convert: Convert) -> Convert:
     def lenient(value: Any) -> Any:
         try:
             return convert(value)
-        except (ValueError, OverflowError, TypeError, AttributeError):
+        except (ValueError, ArithmeticError, TypeError, AttributeError):
             return value
 
     return lenient

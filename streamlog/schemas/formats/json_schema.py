@@ -225,9 +225,10 @@ class JsonSchema(Parsed, Codec):
             alternative for alternative in self._alternatives(node) if alternative.get("type") != "null"
         ]
         shapes = [self._shape_of_type(alternative, enclosing, budget) for alternative in alternatives]
-        return (
-            TypeShape("double") if {shape.kind for shape in shapes} == {"long", "double"} else either(shapes)
-        )
+        kinds = {shape.kind for shape in shapes}
+        if len(kinds) > 1 and kinds <= {"long", "double", "decimal"}:
+            return TypeShape("decimal" if "decimal" in kinds else "double")
+        return either(shapes)
 
     def _shape_of_type(
         self, node: dict[str, Any], enclosing: tuple[int, ...], budget: list[int]
