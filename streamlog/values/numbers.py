@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from decimal import ROUND_HALF_UP, Context, Decimal
-from math import isfinite
+from math import inf, isfinite
 from typing import Any, Final
 
 import msgspec
@@ -54,15 +54,18 @@ def with_finite_numbers(value: Any) -> Any:
     return list(map(with_finite_numbers, value)) if isinstance(value, (list, tuple)) else value
 
 
-def trimmed(value: Any) -> Any:
-    """Give equal numbers one spelling, at any depth: 5.0 becomes 5, and decimals lose their trailing zeros."""
+def trimmed(value: Any, whole_max: float = inf) -> Any:
+    """Give equal numbers one spelling, at any depth: 5.0 becomes 5, and decimals lose their trailing zeros.
+
+    Floats with a magnitude of `whole_max` or more remain floats.
+    """
     if isinstance(value, Decimal):
         return _without_zeros(value)
     if isinstance(value, float):
-        return int(value) if value.is_integer() else value
+        return int(value) if value.is_integer() and abs(value) < whole_max else value
     if isinstance(value, dict):
-        return {name: trimmed(item) for name, item in value.items()}
-    return list(map(trimmed, value)) if isinstance(value, list) else value
+        return {name: trimmed(item, whole_max) for name, item in value.items()}
+    return [trimmed(item, whole_max) for item in value] if isinstance(value, list) else value
 
 
 def _without_zeros(number: Decimal) -> Decimal:

@@ -61,17 +61,9 @@ def unified(value: SqlValue) -> SqlValue:
     return value
 
 
-def _with_trimmed_decimals(value: SqlValue) -> SqlValue:
-    if isinstance(value, dict):
-        return {name: _with_trimmed_decimals(item) for name, item in value.items()}
-    if isinstance(value, list):
-        return list(map(_with_trimmed_decimals, value))
-    return trimmed(value) if isinstance(value, Decimal) else value
-
-
 def written_out(column: Column) -> list[bytes | None]:
     """Serialize each value as a table key. Equal values produce the same bytes."""
-    nested = [_with_trimmed_decimals(value) if isinstance(value, (list, dict)) else value for value in column]
+    nested = [trimmed(value, WHOLE_MAX) if isinstance(value, (list, dict)) else value for value in column]
     return written_keys([unified(value) for value in storable(nested)])
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streamlog.errors import IncompatibleSchemaError, SerializationError
+from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at, words_of
@@ -60,10 +61,27 @@ def with_schema_columns(
         added += [f"{quoted(name)} {type_text(type)}{role}" for name, type in new.items()]
     if not added:
         return text, made, written
+    if not columns and _format(options, "value") is None:
+        added += _inferred_columns(context, made.name, topic, taken)
     written = _with_columns(written, ", ".join(added), has_list=made.columns is not None)
     (statement,) = parse(written)
     assert isinstance(statement, syntax.Create)
     return written, statement, written
+
+
+def _inferred_columns(context: Context, name: str, topic: str, taken: Collection[str]) -> list[str]:
+    """Return the definitions of a topic's JSON fields. Once a stream has key columns, no others are inferred."""
+    fields = context.planner.topic(topic).inferred_fields if topic in context.cluster.topics else {}
+    if not fields:
+        Logger("streamlog.sql").log(
+            WARNING,
+            "%s has only the columns of its key, because %r has no JSON objects to infer others from; list them, "
+            "as in (n INT)",
+            name,
+            topic,
+        )
+    new = {field.upper(): field for field in fields if field.upper() not in taken}
+    return [f"{quoted(field)} {type_text(fields[field])}" for field in new.values()]
 
 
 def _columns(

@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
-from math import isfinite
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -25,7 +24,7 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import TEMPORAL, SqlType, text_of
+from streamlog.sql.functions.types import TEMPORAL, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.semantics import FIRST_SEMANTICS, SECOND_SEMANTICS
@@ -156,7 +155,7 @@ class RowExpressions:
             return lambda rows: _fitted(compute(rows), type)
         if self.semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
             # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
-            return lambda rows: _finite(storable(conformed(compute(rows), type)))
+            return lambda rows: with_finite_numbers(storable(conformed(compute(rows), type)))
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))
 
     def are_numbers(self, expression: syntax.Expression) -> bool:
@@ -215,11 +214,6 @@ def _watched(compute: Compute, text: str) -> Compute:
         return column
 
     return watched
-
-
-def _finite(column: list[SqlValue]) -> list[SqlValue]:
-    """Replace NaN and infinity with strings, because JSON would write them all as null."""
-    return [text_of(value) if type(value) is float and not isfinite(value) else value for value in column]
 
 
 def _fitted(column: list[SqlValue], to: SqlType) -> list[SqlValue]:

@@ -85,7 +85,7 @@ class JoinPlan:
             pairs = [self._operands(condition, number) for condition in conditions_of(join.on)]
             if None in pairs:
                 return _NO_EQUALITY
-            if not all(self._have_equal_keys(pair) for pair in pairs if pair):
+            if not all(self._have_equal_keys(pair, number) for pair in pairs if pair):
                 return "ON compares values of different types"
             left, right = zip(*self._in_key_order(list(filter(None, pairs)), number), strict=True)
             is_key = self._names(left) <= keys or (number == 1 and self._is_composite_key(left, 0))
@@ -132,10 +132,12 @@ class JoinPlan:
                 return pair
         return None
 
-    def _have_equal_keys(self, pair: _Pair) -> bool:
+    def _have_equal_keys(self, pair: _Pair, number: int) -> bool:
         left, right = (self.expressions.check(operand).type for operand in pair)
         ignores_scale = self.sides[0].source.semantics == FIRST_SEMANTICS and left.name == right.name
-        return ignores_scale or have_equal_keys(left, right, self.sides[0].source.semantics)
+        keys = {*self._source_keys(number), *self._composite_key(number)}
+        is_lookup = self.sides[number].is_table and self._names([pair[1]]) <= keys
+        return ignores_scale or have_equal_keys(left, right, self.sides[0].source.semantics, is_lookup)
 
     def _in_key_order(self, pairs: list[_Pair], number: int) -> list[_Pair]:
         """Sort the terms of an ON condition like a table's key columns, if they name each of those once."""

@@ -78,7 +78,7 @@ def aligned(left: Any, right: Any) -> tuple[Any, Any]:
 def in_format(side: Any, format: Format) -> Any:
     """Return a stream or table with its keys in another format. Keys that do not fit it are left as they are."""
     encodings = {_encoding(side.key_format), _encoding(format)}
-    if None in encodings or len(encodings) == 1 or side.program.is_query:
+    if None in encodings or len(encodings) == 1:
         return side
 
     def open(task: Task) -> Operate:
@@ -149,12 +149,14 @@ def guarded(result: T, *sides: StreamOrTable) -> T:
 
 def guard(node: Node, program: Program, formats: list[Format], has_windows: bool) -> None:
     """Add a `SpellingCheck` to the node of a join, whose parents are the two sides."""
-    if program.is_query or has_windows:
+    if has_windows:
         return
     open_join = node.open
 
     def open(task: Task) -> Operate:
         join, check = open_join(task), SpellingCheck(node, formats)
+        if program.is_query:  # SQL has compared the types. This is known only after the program is built.
+            return join
         stores = [parent.store if parent.is_table else None for parent in node.parents]
 
         def operate(*inputs: RowBatch | None) -> Any:
