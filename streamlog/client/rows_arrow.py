@@ -76,13 +76,24 @@ def _is_mixed(values: list[Any]) -> bool:
     kinds = set(map(type, values))
     if {str, bytes} <= kinds or (int in kinds and not kinds.isdisjoint((date, time, datetime))):
         return True
+    return any(map(_is_mixed, _children(values, kinds)))
+
+
+def _has_gaps(values: list[Any]) -> bool:
+    """Return whether the dicts at some position differ in their names."""
+    names = {frozenset(value) for value in values if type(value) is dict}
+    return len(names) > 1 or any(map(_has_gaps, _children(values, set(map(type, values)))))
+
+
+def _children(values: list[Any], kinds: set[type]) -> list[list[Any]]:
+    """Return a column with the elements of the lists, or one for each name in the dicts."""
     if list in kinds:
-        return _is_mixed(list(chain.from_iterable(value for value in values if type(value) is list)))
+        return [list(chain.from_iterable(value for value in values if type(value) is list))]
     fields: dict[str, list[Any]] = {}
     for value in values if dict in kinds else ():
         for name, item in value.items() if type(value) is dict else ():
             fields.setdefault(name, []).append(item)
-    return any(map(_is_mixed, fields.values()))
+    return list(fields.values())
 
 
 def _with_decimals(value: Any) -> Any:
@@ -121,7 +132,14 @@ def _arrow_type(arrow: Any, values: list[Any], declared: ColumnType | None, is_s
             (field, _arrow_type(arrow, [value.get(field) for value in present], type, is_strict))
             for field, type in declared.fields
         )
-    return arrow.array(present).type
+    inferred = arrow.array(present).type
+    if name == "ANY" and _has_gaps(present):
+        warnings.warn(
+            "the maps or objects in a column of type ANY have become a struct, with nulls for the entries that "
+            "they lack; declare the column or CAST it to keep a MAP",
+            stacklevel=1,
+        )
+    return inferred
 
 
 def _string(value: Any) -> str | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import warnings
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, may_be_registered
@@ -60,13 +61,14 @@ class RegisteredColumns:
                     self._key_shape = TopicSchema(self._registry, self._topic, self._seen[True], True).shape
                 if writer.codec.shape != self._key_shape:
                     values = _applied(conversion(writer.codec.shape, self._key_shape), values)
+                is_uuid = self._key_shape.kind == "uuid"  # an older version has it as a string
                 for row, value in zip(rows, values, strict=True):
-                    keys[row] = value.encode() if isinstance(value, str) else encode(value)
+                    keys[row] = value.encode() if isinstance(value, str) and not is_uuid else encode(value)
         return keys
 
     def identities(self, part: Columns) -> list[bytes | None]:
         """Return bytes that are the same for equal keys, whichever schemas they were written with."""
-        return self.keys(part, lambda key: written_key(trimmed(key)))
+        return self.keys(part, lambda key: written_key(str(key) if isinstance(key, UUID) else trimmed(key)))
 
     def values(self, part: Columns) -> Any:
         """Return the values as an array, or None if the topic has had no registered ones so far.

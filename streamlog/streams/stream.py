@@ -224,7 +224,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             with_key=with_key,
             key_format=self.program.key_format(format),
         )
-        stream.is_moved = True
+        stream.is_moved, stream.key_format.numbers = True, numbers
         return stream
 
     def _column_step(

@@ -14,8 +14,11 @@ NOT_HELD: Final = object()
 """The result for a key that another version of its schema cannot hold."""
 
 
-def respelling(source: TypeShape, target: TypeShape) -> Convert:
-    """Return a function that returns a key as another version would have written it, or else `NOT_HELD`."""
+def respelling(source: TypeShape, target: TypeShape, keeps_scales: bool = False) -> Convert:
+    """Return a function that returns a key as another version would have written it, or else `NOT_HELD`.
+
+    A decimal whose scale that version does not fix loses its trailing zeros, unless `keeps_scales` is true.
+    """
     there, back, own = conversion(source, target), conversion(target, source), conversion(source, source)
     has_numbers = target.contains("decimal", "double") or source.contains("decimal", "double")
     if source == target and not has_numbers:
@@ -27,7 +30,7 @@ def respelling(source: TypeShape, target: TypeShape) -> Convert:
             again, wanted = other if back is None else back(other), key if own is None else own(key)
             if identity(_without_nulls(again)) != identity(_without_nulls(wanted)):
                 return NOT_HELD
-        return _numbers_as(other, target) if has_numbers else other
+        return _numbers_as(other, target, keeps_scales) if has_numbers else other
 
     return respell
 
@@ -39,15 +42,16 @@ def _without_nulls(value: Any) -> Any:
     return {name: _without_nulls(item) for name, item in value.items() if item is not None}
 
 
-def _numbers_as(value: Any, shape: TypeShape) -> Any:
+def _numbers_as(value: Any, shape: TypeShape, keeps_scales: bool) -> Any:
     """Spell the numbers within a value as a shape does, if that leaves them equal."""
     if isinstance(value, dict):
         shapes = {field.name: field.shape for field in shape.fields}
         return {
-            name: _numbers_as(item, shape.element or shapes.get(name, ANY)) for name, item in value.items()
+            name: _numbers_as(item, shape.element or shapes.get(name, ANY), keeps_scales)
+            for name, item in value.items()
         }
     if isinstance(value, list):
-        return [_numbers_as(item, shape.element or ANY) for item in value]
+        return [_numbers_as(item, shape.element or ANY, keeps_scales) for item in value]
     if type(value) not in (int, float, Decimal) or shape.kind == "any":
         return value
     found = trimmed(value)
@@ -55,8 +59,24 @@ def _numbers_as(value: Any, shape: TypeShape) -> Any:
         found = float(found) if abs(found) < 1e308 else value
     elif shape.kind != "decimal":
         found = int(found) if abs(found) < 1e308 else value
-    elif type(value) is Decimal and shape.scale is not None and abs(value.adjusted()) < PRECISION_MAX // 2:
-        found = value.quantize(Decimal(1).scaleb(-shape.scale), context=EXACT)
+    elif type(value) is Decimal and shape.scale is not None:
+        found = scaled_like(value, Decimal(1).scaleb(-shape.scale))
+    elif keeps_scales:
+        return value
+    return found if found == value else value
+
+
+def scaled_like(value: Any, model: Any) -> Any:
+    """Give the decimals within a value the scales that another value has there, if that leaves them equal."""
+    if isinstance(value, dict) and isinstance(model, dict):
+        return {name: scaled_like(item, model.get(name)) for name, item in value.items()}
+    if isinstance(value, list) and isinstance(model, list) and model:
+        return [scaled_like(item, model[0]) for item in value]
+    if type(value) is not Decimal or type(model) is not Decimal:
+        return value
+    if max(abs(value.adjusted()), abs(_scale(model))) >= PRECISION_MAX // 2:
+        return value
+    found = value.quantize(model, context=EXACT)
     return found if found == value else value
 
 
@@ -71,6 +91,11 @@ class NumberSpellings:
         self._types_in = types_in
         self._examples: dict[tuple[Any, ...], dict[str, Any]] = {}
         """For each position within a key, a number of each spelling that has been seen there."""
+
+    @property
+    def has_numbers(self) -> bool:
+        """Whether any key has had a number."""
+        return bool(self._examples)
 
     def conflict(self, keys: Sequence[Any], position: tuple[Any, ...] = ()) -> tuple[Any, Any] | None:
         """Add keys, and return two numbers with conflicting spellings if there have been any."""

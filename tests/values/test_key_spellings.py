@@ -1,8 +1,11 @@
 """Equal keys that are spelled differently are one key, or cause a warning."""
 
 import json
+import sqlite3
+from contextlib import closing
 from decimal import Decimal
 from math import inf, nan
+from uuid import UUID
 
 import pyarrow.parquet
 import pytest
@@ -12,7 +15,7 @@ from streamlog import Streams, connectors, serde
 from streamlog.values.keys import written_key
 from streamlog.values.spellings import NumberSpellings
 from tests.connectors.http_server import serving
-from tests.schemas.samples import CITY, ID, field, record, rows
+from tests.schemas.samples import CITY, ID, field, proto, record, rows
 
 SEVEN, HALF, PADDED = Decimal(7), Decimal("7.5"), Decimal("7.50")
 
@@ -108,3 +111,91 @@ def test_persistent_groups_of_an_undeclared_key_survive_a_new_version(tmp_path):
 def test_bare_avro_bytes_give_a_warning(cluster):
     with pytest.warns(UserWarning, match="with its length"):
         send(cluster, b"abc", 0, serde.avro(bytes))
+
+
+@pytest.mark.parametrize("step", ["group_by", "rekey"])
+@pytest.mark.parametrize(
+    ("keys", "warnings"),
+    [([1, 1.0], 1), ([HALF, PADDED], 1), ([1, 2], 0), (["1", "1.0"], 0), ([b"\xff", 1], 0)],
+)
+def test_aggregation_compares_keys_with_those_of_an_earlier_run(cluster, caplog, step, keys, warnings):
+    for partition in (0, 1):
+        send(cluster, None, partition)
+        app = Streams(cluster, "app")
+        stream, key = app.stream("t", value="json"), lambda value: keys[value["n"]]
+        (stream.group_by(key) if step == "group_by" else stream.rekey(key).group_by_key()).count("n")
+        app.run(stop_at_end=True)
+    assert caplog.text.count("have numbers such as") == warnings
+
+
+def test_copying_keys_of_two_versions_needs_a_reader_schema(cluster):
+    for partition, schema in enumerate([record(ID), record(ID, CITY)]):
+        send(cluster, {"id": 7}, partition, serde.avro(schema))
+
+    def table(name, key):
+        app = Streams(cluster, name)
+        app.stream("t", key=key, value="json").rekey(lambda key, _: key, "json", with_key=True).to_table(
+            "rows"
+        )
+        app.run(stop_at_end=True)
+        return [key for key, _ in app.store("rows").items()]
+
+    with pytest.raises(streamlog.errors.ConfigError, match="with the latest key schema"):
+        table("written", "schema")
+    assert table("resolved", serde.avro(record(ID, CITY))) == [{"id": 7, "city": "Oulu"}]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_arrow_has_one_key_for_a_uuid_and_its_string(cluster, order):
+    key = UUID(int=1)
+    versions = [(str(key), '"string"'), (key, {"type": "string", "logicalType": "uuid"})][::order]
+    for value, schema in versions:
+        send(cluster, value, 1, serde.avro(schema))
+    assert len(set(cluster.topic("t").to_arrow(key="str")["key"].to_pylist())) == 1
+    with cluster.producer(key_serializer=serde.avro(schema)) as producer:
+        producer.send("t", None, value, partition=1)
+    assert cluster.topic("t").to_arrow(latest=True).num_rows == 0
+
+
+def sunk(cluster, folder, writes):
+    """Run two sinks after each write, and return the values in the database and the keys in Parquet."""
+    for partition, (key, serializer) in enumerate(writes):
+        send(cluster, key, partition, serializer)
+        with connectors.Worker(cluster) as worker:
+            worker.sink("database", connectors.sql(f"sqlite:///{folder}/t.db"), "t")
+            worker.sink("lake", connectors.parquet(folder / "lake"), "t")
+            worker.run(stop_at_end=True)
+    with closing(sqlite3.connect(folder / "t.db")) as database:
+        found = database.execute("SELECT n FROM t").fetchall()
+    return found, pyarrow.parquet.read_table(folder / "lake").sort_by("n")["key"].to_pylist()
+
+
+@pytest.mark.filterwarnings("ignore:.*with its length")
+@pytest.mark.parametrize("is_field", [False, True])
+@pytest.mark.parametrize("order", [1, -1])
+def test_sinks_have_one_key_for_a_string_and_its_bytes(cluster, tmp_path, order, is_field):
+    writes = [
+        ({"id": key}, serde.avro(record(field("id", type)))) if is_field else (key, serde.avro(f'"{type}"'))
+        for key, type in [("a", "string"), (b"a", "bytes")][::order]
+    ]
+    found, keys = sunk(cluster, tmp_path, writes)
+    assert (found, keys[1]) == ([(1,)], keys[0])
+
+
+@pytest.mark.parametrize(
+    ("prices", "expected", "warnings"),
+    [(["7.50", "8.00"], [(0,), (1,)], 0), (["7.50", "7.5"], [(1,)], 1), (["7.5", "7.50"], [(1,)], 1)],
+)
+def test_sinks_keep_the_scale_of_a_protobuf_key(cluster, tmp_path, caplog, prices, expected, warnings):
+    schema = proto("confluent.type.Decimal price = 1;", 'import "confluent/type/decimal.proto";')
+    cluster.schemas.register("t-key", schema, "PROTOBUF")
+    found, keys = sunk(cluster, tmp_path, [({"price": Decimal(price)}, "schema") for price in prices])
+    assert (sorted(found), keys) == (expected, [f'{{"price":{price}}}' for price in prices])
+    assert caplog.text.count("have numbers such as") == 2 * warnings
+
+
+def test_map_in_an_undeclared_key_warns_in_arrow(cluster):
+    for partition, key in enumerate([{"a": 1}, {"b": 2}]):
+        send(cluster, key, partition, serde.avro({"type": "map", "values": "long"}))
+    with pytest.warns(UserWarning, match="have become a struct"):
+        cluster.sql("SELECT key FROM t").arrow()

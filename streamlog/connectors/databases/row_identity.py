@@ -248,9 +248,10 @@ def _stored_spellings(target: Target, name: str, entry: RowEntry) -> list[str]:
     if not isinstance(key, dict) or not key:
         return []
     if name in key:
-        if key[name] is None or isinstance(key[name], str) or not record.headers:
+        if key[name] is None or not record.headers:
             return []
-        parts = [json_text(version[name]) for version in (key, *entry.all_keys()[::-1]) if name in version]
+        found = [version[name] for version in (key, *entry.all_keys()[::-1]) if name in version]
+        parts = [part if isinstance(part, str) else json_text(part) for part in found]
         return parts if len(set(parts)) > 1 else []
     versions = entry.all_keys()[::-1]
     is_whole = is_only and not any(name in version for version in versions)

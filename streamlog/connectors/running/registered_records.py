@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import json
 import re
+from base64 import b64encode
 from collections.abc import Callable
 from decimal import Decimal
 from functools import cache
@@ -37,6 +38,7 @@ from streamlog.values.spellings import NOT_HELD, respelling
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.refusals import Refusal
     from streamlog.record import Headers, Record
     from streamlog.schemas.decoding import Writer
@@ -46,13 +48,14 @@ _NOT_ASCII: Final = re.compile(r"[^\0-\x7f]+")
 
 
 def decoded_records(
-    cluster: Cluster, records: list[Record], reads: str, refused: list[Refusal]
+    cluster: Cluster, records: list[Record], reads: str, refused: list[Refusal], scales: KeyScales
 ) -> tuple[list[Record], list[Record]]:
     """Return the converted records and their originals. Add those that do not match their schema to `refused`."""
     registry, converted = registry_of(cluster), list(records)
     for writer, rows, keys in registry.decoded(records, is_key=True).groups:
         converters = {
-            topic: _key_converter(registry, writer, topic) for topic in {records[row].topic for row in rows}
+            topic: _key_converter(registry, writer, topic, scales)
+            for topic in {records[row].topic for row in rows}
         }
         for row, key in zip(rows, keys, strict=True):
             converted[row] = converters[records[row].topic](records[row], key)
@@ -77,12 +80,16 @@ def _with_headers(record: Record, headers: Headers) -> Record:
     return msgspec.structs.replace(record, headers=record.headers + headers)
 
 
-def _key_converter(registry: Registry, writer: Writer, topic: str) -> Callable[[Record, Any], Record]:
+def _key_converter(
+    registry: Registry, writer: Writer, topic: str, scales: KeyScales
+) -> Callable[[Record, Any], Record]:
     """Return a function that replaces a record's key, given its decoded value."""
     own, is_json = writer.codec.shape, writer.schema.type == "JSON"
-    routes = [(shape, respelling(own, shape)) for shape in key_shapes(registry, writer, topic)]
     # Protobuf does not fix the scale of a decimal, so one version has several spellings of it.
     has_free_scales = writer.schema.type == "PROTOBUF" and own.contains("decimal")
+    shapes = key_shapes(registry, writer, topic)
+    routes = [(shape, respelling(own, shape, has_free_scales)) for shape in shapes]
+    is_text_or_bytes = {"string", "bytes"} <= {shape.kind for shape in shapes} and not is_json
 
     def versions(key: Any, text: str) -> KeyVersions:
         found = KeyVersions([])
@@ -97,18 +104,23 @@ def _key_converter(registry: Registry, writer: Writer, topic: str) -> Callable[[
 
     def convert(record: Record, key: Any) -> Record:
         data = key.encode() if isinstance(key, str) else json_of(writer, key, record, True)
-        record = with_data(record, data, True)
-        if isinstance(key, bytes):
-            found = KeyVersions([data[1:-1].decode(), data.decode()])
+        record, text = with_data(record, data, True), data.decode()
+        if isinstance(key, bytes) or (is_text_or_bytes and isinstance(key, str)):
+            held = [respell(key) for _, respell in routes] if is_text_or_bytes else [key]
+            found = KeyVersions([*(_bare(other) for other in held if other is not NOT_HELD), text])
         elif (len(routes) > 1 or has_free_scales) and isinstance(key, (dict, int, float, Decimal)):
-            found = versions(LOSSLESS.decode(data) if is_json else key, data.decode())
-            if has_free_scales:
-                data = to_json(respelling(own, own)(key), own)
+            found = versions(LOSSLESS.decode(data) if is_json else key, text)
+            for other in scales.others(topic, key) if has_free_scales else ():
+                found.spellings.extend(versions(other, text).spellings)
         else:
             return record
         return with_key_versions(record, data, found)
 
     return convert
+
+
+def _bare(key: str | bytes) -> str:
+    return key if isinstance(key, str) else b64encode(key).decode()
 
 
 def _escaped(match: re.Match[str]) -> str:

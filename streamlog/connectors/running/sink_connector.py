@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
     from streamlog.client.producing.producer_batch import SendFuture
+    from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.options import Options
 
 CONVERSION: Final = "VALUE_CONVERTER"
@@ -357,6 +358,12 @@ class SinkConnector(Connector):
     def _key_layouts(self) -> KeyLayouts:
         return KeyLayouts(self.cluster)
 
+    @cached_property
+    def _key_scales(self) -> KeyScales:
+        from streamlog.connectors.running.key_scales import KeyScales
+
+        return KeyScales(self.cluster)
+
     def _decoded(
         self, records: list[Record], letters: Producer | None
     ) -> tuple[list[Record], dict[int, Record]]:
@@ -367,7 +374,7 @@ class SinkConnector(Connector):
             from streamlog.connectors.running.registered_records import decoded_records
 
             refused: list[Refusal] = []
-            decoded, originals = decoded_records(self.cluster, records, reads, refused)
+            decoded, originals = decoded_records(self.cluster, records, reads, refused, self._key_scales)
             self._refuse(letters, refused, CONVERSION)
         if getattr(self._sink, "stores_keys_as_text", False):
             decoded = self._key_layouts.aligned(decoded)

@@ -45,6 +45,7 @@ from streamlog.values.keys import KEY_ENCODER, value_of, written_key
 if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
+    from streamlog.streams.rows.key_numbers import KeyNumbers
 
 Bytes = list[bytes | None]
 UNNAMED: Final = object()
@@ -74,6 +75,8 @@ class Format:
     """Whether its keys are known to differ from their plain form (see `values.keys`)."""
     is_compared = False
     """Whether a step groups or joins by keys of this format."""
+    numbers: KeyNumbers | None = None
+    """The check of the step that has computed the keys."""
     is_small = False
     """Whether every value is known to be a few numbers."""
     fields: tuple[str, ...] = ("key", "value", "timestamp")

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
+from contextlib import suppress
+from decimal import Decimal, InvalidOperation
 from typing import TYPE_CHECKING, Any
 
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.batch import types_in
+from streamlog.values.keys import value_of
 from streamlog.values.spellings import NumberSpellings
 
 if TYPE_CHECKING:
@@ -20,13 +23,29 @@ class KeyNumbers:
         """SQL passes no `program`. It watches its own expressions, so the steps of a query are not watched."""
         self._step, self._program = step, program
         self._spellings: NumberSpellings | None = NumberSpellings(types_in)
+        self._stored: list[Any] = []
+
+    def remember(self, stored: Iterable[bytes | None]) -> None:
+        """Add some keys of a store that an earlier run has filled.
+
+        The string "1.0" is stored like the number, so they count only once the step has computed a number.
+        """
+        for key in filter(None, stored) if self._spellings is not None else ():
+            with suppress(UnicodeDecodeError, InvalidOperation):
+                value = value_of(key)
+                self._stored.append(Decimal(value) if key[:1] == b'"' else value)
+        self.check(())
 
     def check(self, keys: Sequence[Any]) -> None:
         """Add the keys of some rows."""
         spellings, program = self._spellings, self._program
         if spellings is None or (program is not None and program.is_query):
             return
-        if pair := spellings.conflict(keys):
+        pair = spellings.conflict(keys)
+        if not pair and self._stored and spellings.has_numbers:
+            stored, self._stored = self._stored, []
+            pair = spellings.conflict(stored)
+        if pair:
             self._spellings = None
             Logger("streamlog.streams").log(
                 WARNING,

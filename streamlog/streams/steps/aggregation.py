@@ -58,7 +58,7 @@ def add_aggregation(
     """
     program = of.program
     format = aggregates.store_format(program.format("json", "value"))
-    numbers = KeyNumbers(f"the aggregation {name!r}", program)
+    numbers = of.key_format.numbers if key is None else KeyNumbers(f"the aggregation {name!r}", program)
     spec = AggregationSpec(
         aggregates, key, windows, late, StoreSpec(name, format, key_format, windows), start, counter, numbers
     )

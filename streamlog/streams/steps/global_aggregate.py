@@ -24,6 +24,7 @@ from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.rows.windows import TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregates.members import Members
+from streamlog.streams.steps.joins.join_keys import stored_keys
 from streamlog.streams.steps.partials import Read, RowPartial, WindowPartials, part_of
 from streamlog.streams.tasks.store import ChangelogRecords, times_of, windowed_key
 from streamlog.streams.tasks.stream_time import StreamTime
@@ -65,6 +66,7 @@ class GlobalAggregate:
     def __init__(self, spec: AggregationSpec, task: Task, node: Node, emits_each: bool) -> None:
         self._spec, self._task, self._node, self._emits_each = spec, task, node, emits_each
         self._store = task.store(spec.store)
+        self._is_sampled = False
         self._open_ms = 0
         """The time after its start for which a window accepts records."""
         if isinstance(spec.windows, TimeWindows):
@@ -77,6 +79,9 @@ class GlobalAggregate:
                 self._open_ms = spec.windows.keep_ms
 
     def __call__(self, given: Sequence[Any]) -> RowBatch:
+        if not self._is_sampled and self._spec.key_numbers is not None:
+            self._is_sampled = True
+            self._spec.key_numbers.remember(stored_keys(self._store))
         if not isinstance(given[0], RowPartial):
             return self._take_parts(given)
         aggregates, singles = self._spec.aggregates, list(given)
