@@ -51,7 +51,7 @@ INEXACT = [
     Inexact("null", DATABASES, "rejected", "has no value for", lost=(None,)),
     Inexact("string bytes", "search", "rejected", "a document ID must have", "avro_bare json_schema_bare", ("", b"")),
     Inexact("int_to_double decimal", "streams_state", "spelling", SPELLING, AVRO),
-    Inexact("decimal wide_decimal", "parquet", "spelling", SPELLING, "protobuf"),
+    Inexact("decimal wide_decimal", "parquet search sqlite", "spelling", SPELLING, "protobuf"),
     Inexact("decimal", "streams_state", "spelling", SPELLING, JSON_SCHEMA),
     Inexact("decimal wide_decimal", "streams_state persistent_groups", "spelling", SPELLING, "protobuf"),
 ]

@@ -333,7 +333,8 @@ def parquet(bench, sample):
     assert len({table.schema.field("v").type for table in tables if "v" in table.schema.names}) <= 1
     rows = keyed(row for table in tables for row in table.to_pylist())
     first, again = (row.key for row in rows if row.id in (0, sample.values.index(sample.values[0], 1)))
-    assert first == again, "one key has two spellings"
+    keeps_scales = sample.topic in ("protobuf_decimal", "protobuf_wide_decimal")  # and warns
+    assert first == again or keeps_scales, "one key has two spellings"
     return rows
 
 

@@ -199,3 +199,14 @@ def test_map_in_an_undeclared_key_warns_in_arrow(cluster):
         send(cluster, key, partition, serde.avro({"type": "map", "values": "long"}))
     with pytest.warns(UserWarning, match="have become a struct"):
         cluster.sql("SELECT key FROM t").arrow()
+
+
+def test_database_has_one_row_if_a_key_field_widens_while_another_is_added(cluster, tmp_path):
+    send(cluster, {"id": 2}, 0, serde.avro(record(ID)))
+    send(cluster, {"id": 2.0}, 1, serde.avro(record(field("id", "double"), CITY)))
+    with closing(sqlite3.connect(tmp_path / "t.db")) as database:
+        database.execute("CREATE TABLE t (id TEXT, city TEXT, n INTEGER, PRIMARY KEY (id, city))")
+        with connectors.Worker(cluster) as worker:
+            worker.sink("database", connectors.sql(f"sqlite:///{tmp_path}/t.db"), "t")
+            worker.run(stop_at_end=True)
+        assert database.execute("SELECT COUNT(*) FROM t").fetchall() == [(1,)]

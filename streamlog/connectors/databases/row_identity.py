@@ -173,7 +173,8 @@ class RowIdentity:
             own: Any = entry.key
             if isinstance(own, dict) and name in own:
                 chosen = next((spelling for spelling in spellings if spelling in stored), spellings[0])
-                entry.key = {**own, name: chosen}
+                complete: Any = entry.key_in(target.keys)  # which would otherwise replace the spelling later
+                entry.key = {**complete, name: chosen}
                 stored.add(chosen)
                 continue
             if isinstance(own, dict) and column.name not in target.by_column(own):

@@ -24,9 +24,8 @@ from streamlog.streams.rows.typedefs import AggregateState
 from streamlog.streams.rows.windows import TimeWindows, Windows
 from streamlog.streams.steps.aggregates import Aggregates
 from streamlog.streams.steps.aggregates.members import Members
-from streamlog.streams.steps.joins.join_keys import stored_keys
 from streamlog.streams.steps.partials import Read, RowPartial, WindowPartials, part_of
-from streamlog.streams.tasks.store import ChangelogRecords, times_of, windowed_key
+from streamlog.streams.tasks.store import ChangelogRecords, stored_keys, times_of, windowed_key
 from streamlog.streams.tasks.stream_time import StreamTime
 from streamlog.streams.tasks.task import OutputRecords
 

@@ -21,7 +21,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, compress, islice
 from operator import not_
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog._native import speedups
 from streamlog.client.serde import INT64
@@ -37,6 +37,9 @@ WINDOW_MARK = b"@"
 MEMBER_MARK = b"\xff\x00\xfemember"
 """The start of the keys of members (see `aggregates/members.py`). It is not UTF-8, and is longer than a number."""
 with_suffix = getattr(speedups, "with_suffix", None)
+
+SAMPLE_KEYS: Final = 100
+"""The number of keys whose spelling a step checks."""
 
 
 class ChangelogRecords(NamedTuple):
@@ -448,6 +451,11 @@ class Store(StreamTime):
                 yield ChangelogRecords(keys, self.format.exact.encode(values), times, start_ms)
         if self._members is not None:
             yield from self._members.records(count)
+
+
+def stored_keys(store: Any) -> list[bytes | None]:
+    """Return some of the keys in the store of a table."""
+    return next(iter(store.entries.parts(SAMPLE_KEYS)), ([], []))[0] if hasattr(store, "entries") else []
 
 
 def windowed_keys(keys: list[Any], start_ms: int | None) -> list[Any]:

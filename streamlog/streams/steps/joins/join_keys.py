@@ -19,6 +19,7 @@ from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry
 from streamlog.streams.rows.topology import ALL, Node, Operate
 from streamlog.streams.rows.typedefs import StreamOrTable, Value
+from streamlog.streams.tasks.store import SAMPLE_KEYS, stored_keys
 from streamlog.values.keys import spelling_of, written_key
 
 if TYPE_CHECKING:
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
 
 T = TypeVar("T", bound=StreamOrTable)
-SAMPLE_KEYS: Final = 100
 _UNFIT: Final = (SerializationError, DeserializationError, TypeError, ValueError, OverflowError)
 
 
@@ -133,11 +133,6 @@ class SpellingCheck:
                 value=found[0],
                 allowed="keys that are written in the same way",
             )
-
-
-def stored_keys(store: Any) -> list[bytes | None]:
-    """Return some of the keys in the store of a table."""
-    return next(iter(store.entries.parts(SAMPLE_KEYS)), ([], []))[0] if hasattr(store, "entries") else []
 
 
 def guarded(result: T, *sides: StreamOrTable) -> T:
