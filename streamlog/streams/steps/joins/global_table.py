@@ -21,10 +21,10 @@ from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
-from streamlog.streams.steps.joins.join_keys import KeyEncoder, SpellingCheck, in_format, stored_keys
+from streamlog.streams.steps.joins.join_keys import KeyEncoder, SpellingCheck, in_format
 from streamlog.streams.steps.joins.table_join import SIDES, checked_joiner
 from streamlog.streams.tasks.restoration import take_rows
-from streamlog.streams.tasks.store import Store
+from streamlog.streams.tasks.store import Store, stored_keys
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
