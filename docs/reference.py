@@ -312,6 +312,7 @@ ADVICE = {
     "NonEmptyGroupError": "Close the group's members first.",
     "NotAStreamlogDirectoryError": "Use an empty or new directory.",
     "NotControllerError": "Retry.",
+    "StaleDirectoryError": "Close the cluster and open the path again.",
     "NotCoordinatorError": "Look up the coordinator again, then retry.",
     "NotEnoughReplicasAfterAppendError": "Start more brokers. Resending the records can duplicate them.",
     "NotEnoughReplicasError": "Start brokers until enough replicas are in sync, or lower `min.insync.replicas`.",

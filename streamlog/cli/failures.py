@@ -69,6 +69,8 @@ def explain(error: BaseException) -> tuple[int, str]:
             return LOCKED, str(error) if "operation" in error.facts else _locked(error)
         case errors.ConfigError():
             return USAGE, str(error)
+        case errors.StaleDirectoryError():
+            return FAILED, str(error)
         case errors.NotAStreamlogDirectoryError() | errors.NetworkFileSystemError():
             return FAILED, f"{error}. Use --dir to choose another directory"
         case errors.UnsupportedFormatError() | errors.StoreFullError():

@@ -249,6 +249,10 @@ class NotAStreamlogDirectoryError(StorageError):
     """The path contains something other than a streamlog cluster. It was left unchanged."""
 
 
+class StaleDirectoryError(NotAStreamlogDirectoryError):
+    """The directory was deleted, moved or replaced while it was open."""
+
+
 class StoreForkedError(StreamlogError, RuntimeError, fatal=True):
     """The store was opened before this process was forked."""
 
@@ -366,6 +370,7 @@ __all__ = [
     "SimulationStalledError",
     "SqlError",
     "StaleBrokerEpochError",
+    "StaleDirectoryError",
     "StaleMemberEpochError",
     "StorageError",
     "StoreForkedError",

@@ -43,6 +43,7 @@ from streamlog.errors import (
     CorruptStoreError,
     NotAStreamlogDirectoryError,
     ReadOnlyError,
+    StaleDirectoryError,
     StorageError,
     UnsupportedFormatError,
 )
@@ -123,6 +124,7 @@ class ClusterDirectory:
         "_descriptor",
         "_finalizer",
         "_format_file",
+        "_metadata_file",
         "_is_new",
         "_is_unused",
         "_owner",
@@ -132,6 +134,7 @@ class ClusterDirectory:
         "format",
         "given_location",
         "in_memory",
+        "is_overwritten",
         "is_shared",
         "location",
         "read_only",
@@ -152,6 +155,9 @@ class ClusterDirectory:
         self.replayed: dict[str, ReplayedStore] = {}
         """For a reader of a directory that needs recovery, the stores as it would leave them, by folder."""
         self._format_file: os.stat_result | None = None
+        self._metadata_file: os.stat_result | None = None
+        self.is_overwritten = False
+        """Whether a reader has found that other data was copied into the files."""
         self._is_new = False
         self._is_unused: Callable[[], bool] | None = None
         self._pid = os.getpid()
@@ -231,15 +237,41 @@ class ClusterDirectory:
         self._presence = weakref.finalize(self, presence.end)
         self._presence.atexit = False  # exit hooks may still have to close the stores
         self.replayed, self._format_file = presence.replayed, os.fstat(presence.descriptor)
+        self._metadata_file = _status(self._stores_lock.path)
         leave()
 
-    def is_in_place(self) -> bool:
-        """Return whether the path still leads to the cluster that was opened."""
-        try:
-            found = os.stat(os.path.join(self.location, FORMAT_FILE))
-        except OSError:
+    def is_in_place(self, path: str | None = None) -> bool:
+        """Return whether `location`, and `path` if it is given, still lead to the cluster that was opened.
+
+        A cluster is identified by the inodes of FORMAT and of the metadata store, because a tool that restores
+        a backup may skip an unchanged FORMAT. Both files are open, so their inodes cannot be reused.
+        """
+        if self.in_memory:
+            return True
+        metadata_file = _status(self._stores_lock.path)
+        if self.is_overwritten or not _is_same(_status(f"{self.location}/{FORMAT_FILE}"), self._format_file):
             return False
-        return self._format_file is not None and os.path.samestat(found, self._format_file)
+        if path not in (None, self.location) and not _is_same(
+            _status(f"{path}/{FORMAT_FILE}"), self._format_file
+        ):
+            return False
+        if self._metadata_file is None:  # a new cluster's stores are created after its directory is opened
+            self._metadata_file = metadata_file
+            return True
+        return _is_same(metadata_file, self._metadata_file)
+
+    def check_in_place(self, path: str | None = None) -> None:
+        """Raise StaleDirectoryError unless `is_in_place(path)`."""
+        if self.is_in_place(path):
+            return
+        path = path or self.location
+        if self.is_in_place():
+            problem = f"no longer leads to {self.location}, because a symbolic link was deleted or replaced"
+        elif os.path.exists(os.path.join(path, FORMAT_FILE)):
+            problem = "was deleted or replaced while it was open, and now holds other data"
+        else:
+            problem = "was deleted or moved while it was open"
+        raise StaleDirectoryError(f"{path} {problem}", path=path)
 
     def refresh(self) -> None:
         """Stop reading `replayed` stores if an owner has recovered them. Raises the errors of `open`."""
@@ -621,6 +653,17 @@ def _free(lock: ClusterDirectory | DirectoryLock) -> None:
         # There is no call between the check and the close, so no signal or thread can intervene.
         lock._descriptor = -1
         os.close(descriptor)
+
+
+def _status(file: str) -> os.stat_result | None:
+    try:
+        return os.stat(file)
+    except OSError:
+        return None
+
+
+def _is_same(found: os.stat_result | None, known: os.stat_result | None) -> bool:
+    return found is not None and known is not None and os.path.samestat(found, known)
 
 
 def _same_file(descriptor: int, file: str) -> bool:

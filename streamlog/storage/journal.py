@@ -248,7 +248,9 @@ class Journal:
         with self.lock:
             if not (self.sync_errno or self._stores or not self.is_regular):
                 with suppress(OSError):  # a leftover is harmless as long as the journal exists
-                    layout.remove_unclosed(self.location)
+                    journal = os.stat(os.path.join(self.location, layout.JOURNAL_FILE))
+                    if os.path.samestat(journal, os.fstat(self.descriptor)):  # not another cluster's by now
+                        layout.remove_unclosed(self.location)
             self._refuse(errno.EBADF)
             descriptor, self.descriptor = self.descriptor, -1
             if descriptor >= 0:

@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable, Hashable
 from typing import Final, TypeVar, cast
 
+from werkzeug.exceptions import HTTPException
+
 from streamlog import Cancellation
 from streamlog.errors import IllegalStateError, QueryCancelledError, StreamlogError
 from streamlog.runtime import ERROR, Logger, Runtime, Service, Task
@@ -65,7 +67,7 @@ class Job:
         except QueryCancelledError:
             pass
         except Exception as error:
-            if not isinstance(error, StreamlogError):
+            if not isinstance(error, (StreamlogError, HTTPException)):
                 Logger().log(ERROR, "the console's %s failed", type(self).__name__, exc_info=error)
             self.error = error.with_traceback(None)
         finally:

@@ -18,10 +18,12 @@ from jinja2 import StrictUndefined
 from werkzeug.exceptions import Forbidden, HTTPException, RequestEntityTooLarge
 
 from streamlog import errors
+from streamlog.client.cluster.staleness import check_directory
 from streamlog.connectors import without_passwords
 from streamlog.runtime import ERROR, Logger
 from streamlog.runtime.http_server import foreign_request_problem
 from streamlog.ui import formatting
+from streamlog.ui.shown_topics import secret_of
 from streamlog.ui.site import Site
 from streamlog.ui.views import BLUEPRINTS, pages
 
@@ -51,7 +53,9 @@ def create_application(site: Site) -> Flask:
     }
     application.jinja_env.filters.update({name: getattr(formatting, name) for name in _FILTERS})
     application.jinja_env.filters["redacted"] = without_passwords
-    application.jinja_env.globals.update(site=site, url=pages.url, here=pages.here)
+    application.jinja_env.globals.update(
+        site=site, url=pages.url, here=pages.here, form_token=pages.form_token
+    )
     application.before_request(_authorize)
     application.after_request(_secure)
     application.register_error_handler(Exception, _error_page)
@@ -75,7 +79,7 @@ def _authorize() -> Any:
     if not has_token and not _is(request.cookies.get(_cookie_name()), site.token):
         message = "Open the address that the console printed when it started. It ends with ?token=."
         return _message_page(403, "Token required", message)
-    if request.method == "POST" and not _is(request.form.get("form_token"), site.form_token):
+    if request.method == "POST" and not _is(secret_of(pages.sent_form_token()), site.form_token):
         raise Forbidden("The form has expired. Reload the page and try again.")
     if has_token and request.method == "GET" and request.headers.get("Sec-Fetch-Mode") == "navigate":
         # Remove the token from the address bar. A browser withholds a strict cookie from a redirect that
@@ -87,6 +91,7 @@ def _authorize() -> Any:
         return redirect(pages.here(), 303)
     if site.cluster.closed:
         return _message_page(503, "The cluster is closed", "The program that opened it has closed it.")
+    check_directory(site.cluster)
     return None
 
 
@@ -119,6 +124,9 @@ def _explain(error: Exception) -> tuple[int, str, str]:
         return error.code or 500, error.name.capitalize(), error.description or ""
     if isinstance(error, (errors.UnknownTopicOrPartitionError, errors.SchemaNotFoundError)):
         return 404, "Not found", str(error)
+    if isinstance(error, errors.StaleDirectoryError):
+        advice = "Restart the console to see what is there now. Until then it shows and changes nothing."
+        return 503, "The directory was deleted or replaced", f"{error}. {advice}"
     if isinstance(error, errors.StreamlogError):
         if error.retriable or isinstance(error, (OSError, errors.ClosedError)):
             return 503, "The cluster is unavailable", str(error)
@@ -134,8 +142,8 @@ def _error_page(error: Exception) -> Response:
         return pages.json_response({"error": message})  # the script shows it without leaving the form
     if request.path.endswith(".json") or status in (413, 500):
         return _message_page(status, title, message)
-    response = pages.render(
-        "error.html", {"title": title, "message": message}, is_live=status == 503 and request.method == "GET"
-    )
+    frame: dict[str, Any] = {"badges": {}} if isinstance(error, errors.StaleDirectoryError) else {}
+    is_live = status == 503 and request.method == "GET"
+    response = pages.render("error.html", {"title": title, "message": message}, is_live=is_live, **frame)
     response.status_code = 200 if pages.is_scripted() else status
     return response

@@ -3,15 +3,21 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
 from typing import Any, Final, NamedTuple
+
+from werkzeug.exceptions import Conflict
 
 import streamlog
 from streamlog import Cluster
+from streamlog.backends.local.opening import discard_if_unused
+from streamlog.client.cluster.staleness import check_directory, topic_ids
+from streamlog.errors import StaleDirectoryError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.ui.jobs import Jobs
 from streamlog.ui.sampling.sampler import Sampler
+from streamlog.ui.shown_topics import recreated_topics
 
 NOTICES_MAX: Final = 20
 OpenForChanges = Callable[[], AbstractContextManager[Cluster]]
@@ -47,6 +53,7 @@ class Site:
         """
         self.cluster, self.location = cluster, location
         self.allow_changes, self.allow_faults = allow_changes, allow_faults
+        self._is_reader = hasattr(type(cluster), "owner")  # only a cluster with mode="r" has this attribute
         self.is_kafka = location.startswith("kafka://")
         # Not the cluster's runtime: that may have a manual clock and a seed, and tokens must be unpredictable.
         self.runtime = ThreadedRuntime()
@@ -77,20 +84,49 @@ class Site:
     @property
     def faults_denied(self) -> str | None:
         """The reason why pages may not inject faults, or None."""
-        if not self.cluster.is_owner:
+        if self._is_reader or not self.cluster.is_owner:
             return "Only the process that runs the brokers can inject faults."
         if self.allow_faults:
             return None
         return "Faults are disabled. Start the console with --allow-faults or allow_faults=True."
 
     @contextmanager
-    def changing(self) -> Iterator[Cluster]:
-        """Provide a writable cluster. A directory is open for writing only during the block."""
-        if not hasattr(self.cluster, "owner"):  # only a cluster with mode="r" has this attribute
-            yield self.cluster
-            return
-        with self._changing, self._open_for_changes() as writable:
+    def changing(self, form_token: str = "", topics: Iterable[str] = ()) -> Iterator[Cluster]:
+        """Provide a writable cluster. A directory is open for writing only during the block.
+
+        Args:
+            form_token: The token of the page that requested the change.
+            topics: The topics that the change concerns.
+
+        Raises:
+            StaleDirectoryError: The directory is no longer the one that the console shows.
+            Conflict: One of the topics is no longer the one that the page showed.
+        """
+        with ExitStack() as stack:
+            if self._is_reader:
+                stack.enter_context(self._changing)
+                writable = self._open_same_directory(stack)
+            else:
+                writable = self.cluster
+                check_directory(writable)
+            if recreated := recreated_topics(form_token, topic_ids(writable, topics)):
+                raise Conflict(
+                    f"Topic {recreated[0]} was deleted and recreated after this page was loaded, so nothing was "
+                    "changed. Reload the page."
+                )
             yield writable
+
+    def _open_same_directory(self, stack: ExitStack) -> Cluster:
+        """Open the console's directory for writing. The path leads to it both before and after the opening."""
+        check_directory(self.cluster)
+        writable = stack.enter_context(self._open_for_changes())
+        try:
+            check_directory(self.cluster)
+            check_directory(writable)
+        except StaleDirectoryError:
+            discard_if_unused(writable)
+            raise
+        return writable
 
     def close(self) -> None:
         for export in self.exports.copy():

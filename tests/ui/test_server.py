@@ -13,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors, errors
+from streamlog.client.cluster import staleness
 from tests.ui.consoles import Client, client_of
 
 UI = Path(streamlog.__file__).parent / "ui"
@@ -186,6 +187,8 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.core.group.lag"] = ["partition_lag", "partitions_read"]  # a rule without state or I/O
     public["streamlog.values.times"] = ["EPOCH", "epoch_ms", "timestamp_of"]  # likewise
     public["streamlog.values.numbers"] = ["with_finite_numbers"]  # likewise
+    public["streamlog.client.cluster.staleness"] = staleness.__all__  # these accept every kind of cluster
+    public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0
     for file in UI.rglob("*.py"):
         tree = ast.parse(file.read_text())

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
+from streamlog.client.cluster.staleness import stale_topic_error
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
 from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 from streamlog.errors import NotLeaderOrFollowerError, StreamlogError, UnknownTopicOrPartitionError
@@ -79,6 +80,8 @@ class Leaders:
             if engine.membership is None:
                 if assigned.watch is not None:
                     self._watcher.mark(assigned.watch)  # the next poll raises the error again
+                if not engine.reads_recreated_topics:
+                    raise stale_topic_error(tp.topic, is_recreated=tp.topic in self._cluster.topics) from None
                 raise
             self.leaderless[assigned] = None  # a rebalance revokes it unless the topic is recreated first
             return
@@ -86,6 +89,8 @@ class Leaders:
             self.leaderless[assigned] = None
             return
         if fresh.topic_id != assigned.partition.topic_id:
+            if not engine.reads_recreated_topics:
+                raise stale_topic_error(tp.topic, is_recreated=True)
             engine.assignment.drop(tp)
             engine.assignment.open_partition(tp).paused = assigned.paused
         elif fresh is not assigned.partition:

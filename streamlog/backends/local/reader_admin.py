@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, NoReturn, cast
 
 import msgspec
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streamlog.client.admin import Quotas
+    from streamlog.cluster.readonly.opened_reader import OpenedReader
 
 
 class StoredAdmin(DirectoryAdmin):
@@ -37,7 +39,10 @@ class StoredAdmin(DirectoryAdmin):
 class ReaderAdmin(StoredAdmin):
     """Inspects a directory through a `ClusterReader`. Every operation that writes raises ReadOnlyError."""
 
-    _backend: ClusterReader
+    _backend: OpenedReader
+
+    def path(self) -> Path:
+        return Path(self._backend.given_location)
 
     def summary(self) -> str:
         topics = sum(not topic.is_hidden for topic in list(self._backend.topics.values()))

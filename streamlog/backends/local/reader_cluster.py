@@ -22,10 +22,12 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenReader, closes_in_thread, identity, registry
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.readonly.opened_reader import OpenedReader
 from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ClusterConfig
-from streamlog.errors import ConfigError, NotAStreamlogDirectoryError
+from streamlog.errors import ConfigError, NotAStreamlogDirectoryError, StaleDirectoryError
 from streamlog.runtime import Runtime, call_all
+from streamlog.storage.directory import absolute
 from streamlog.storage.ownership import Owner
 
 if TYPE_CHECKING:
@@ -49,9 +51,10 @@ class ReaderCluster(Cluster):
     """A read-only cluster, returned by `streamlog.open(path, mode="r")`.
 
     It can be used while another process writes to the directory. Methods that write raise `ReadOnlyError`.
+    If the directory is deleted, moved or replaced, reads raise `StaleDirectoryError`.
     """
 
-    def __init__(self, reader: ClusterReader) -> None:
+    def __init__(self, reader: OpenedReader) -> None:
         """Wrap an open reader. Use `streamlog.open(path, mode="r")` instead of calling this directly."""
         self._reader = reader
         self._backend = reader
@@ -66,7 +69,10 @@ class ReaderCluster(Cluster):
     def __repr__(self) -> str:
         if self._closed:
             return f"<ReaderCluster {str(self.path)!r} closed>"
-        return f"<ReaderCluster {str(self.path)!r} {self._admin.summary()}>"
+        try:
+            return f"<ReaderCluster {str(self.path)!r} {self._admin.summary()}>"
+        except StaleDirectoryError:
+            return f"<ReaderCluster {str(self.path)!r} deleted or replaced>"
 
     @property
     def owner(self) -> Owner | None:
@@ -177,12 +183,13 @@ class ReaderCluster(Cluster):
             call_all([store.close for store in list(self._stores)])
         finally:
             with registry.lock:
-                registry.release_reader(self._reader)
+                self._reader.close()
+                registry.release_reader(self._reader.shared)
 
     def _check_open(self) -> None:
-        if self._closed or self._reader.closed:
+        if self._closed:
             self._reader.raise_closed()
-        self._reader.check_usable()
+        self._reader.check_current()
 
 
 def open_reader(
@@ -199,10 +206,11 @@ def open_reader(
         reader = acquire_reader(directory, config, runtime, registry.lock)
         try:
             reader.open()  # report now if they cannot be opened
+            reader.detect_overwriting()  # note the current commits
         except BaseException:
             registry.release_reader(reader)
             raise
-        return ReaderCluster(reader)
+        return ReaderCluster(OpenedReader(reader, absolute(directory)))
 
 
 def acquire_reader(
@@ -219,9 +227,15 @@ def acquire_reader(
     opened = registry.readers.get(key)
     if opened is not None and not opened.backend.closed:
         assert isinstance(opened.backend, ClusterReader)
-        opened.count += 1
-        return opened.backend
-    if opened is not None:
+        opened.backend.detect_overwriting()
+        if opened.backend.directory.is_in_place():
+            opened.count += 1
+            return opened.backend
+        # The directory was moved or refilled. Its earlier reader only reports that, until it is closed.
+        opened.backend.release()
+        opened.backend.directory.is_overwritten = True
+        registry.readers[object()] = registry.readers.pop(key)
+    elif opened is not None:
         opened.backend.close()
 
     def find_owner() -> BrokerCluster | None:
@@ -229,7 +243,11 @@ def acquire_reader(
             *(cluster.backend for cluster in list(registry.clusters.values())),
             *registry.owners.values(),
         ):
-            if isinstance(owner, BrokerCluster) and identity(owner.directory.location) == key:
+            if (
+                isinstance(owner, BrokerCluster)
+                and identity(owner.directory.location) == key
+                and owner.directory.is_in_place()
+            ):
                 return owner
         return None
 

@@ -39,7 +39,6 @@ from streamlog.config import ProducerConfig
 from streamlog.errors import (
     ClosedError,
     ClusterLockedError,
-    NotAStreamlogDirectoryError,
     StorageError,
     StreamlogError,
     StreamlogTimeoutError,
@@ -249,10 +248,7 @@ class SharedDirectory:
         guest = self.guest
         if guest is None:
             return
-        if not guest.directory.is_in_place():
-            raise NotAStreamlogDirectoryError(
-                f"{self.location} was deleted while it was open", path=self.location
-            )
+        guest.directory.check_in_place()
         guest.presence.restore()
 
     def _defers_to_another(self) -> bool:

@@ -14,6 +14,7 @@ import msgspec
 from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync
 from streamlog.cli.commands.connect_control import add_parsers
 from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
+from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, writing
 from streamlog.cli.records.file_arguments import add_file_arguments, file_options
@@ -181,7 +182,7 @@ def _copy(
         else:
             worker.end()
         try:
-            _wait(worker, interrupts, terminal)
+            _wait(cluster, worker, interrupts, terminal)
             if interrupts.requested is not None:
                 terminal.note(
                     "streamlog: stopping after the current batch; press Ctrl-C again to stop immediately"
@@ -226,13 +227,16 @@ def _report_skipped(ends: list[Any], terminal: Terminal, is_fatal: bool) -> None
         raise CommandError(f"the copy is incomplete: {items} skipped")
 
 
-def _wait(worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
+def _wait(cluster: Any, worker: Worker, interrupts: Interrupts, terminal: Terminal) -> None:
     done = 0
+    names = {name for status in worker.status() for name in status.topics}
+    topics = FollowedTopics(cluster, names)
     reported: set[str] = set()
     with terminal.progress("copying", None, "records") as progress:
         while interrupts.requested is None and not worker.wait(SLICE_SECONDS):
             copied = worker.copied
             progress.advance(copied - done)
+            topics.report_changes(names, copied > done, terminal)
             done = copied
             for name, failure in worker.failures.items():
                 if name not in reported:  # warn now, because the other connectors may run for a long time

@@ -25,6 +25,7 @@ from streamlog.cli.arguments import (
     whole,
 )
 from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, partitions_of, reading, topic_of, writing
 from streamlog.cli.records.formats import CONSUME_FORMATS, make_format, record_format
@@ -35,7 +36,7 @@ from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.errors import CommitFailedError, UnsupportedOperationError
+from streamlog.errors import CommitFailedError, UnknownTopicOrPartitionError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.files.json_records import DecodedRecord
 from streamlog.record import Record, TopicPartition
@@ -154,7 +155,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with opening(arguments) as cluster, Interrupts() as interrupts:
         for topic in arguments.topics:
             topic_of(cluster, topic, arguments.dir)
-        ends = _ends(cluster, arguments)
+        topics, ends = FollowedTopics(cluster, arguments.topics), _ends(cluster, arguments)
         consumer, total = (
             _group_consumer(cluster, arguments)
             if arguments.group
@@ -168,7 +169,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             if not terminal.is_terminal
             else _no_bar() as progress,
         ):
-            consumption = Consumption(consumer, output, arguments, ends, interrupts, terminal)
+            consumption = Consumption(consumer, topics, output, arguments, ends, interrupts, terminal)
             if not arguments.no_decode and arguments.format != "raw":
                 consumption.decode = partial(_decoded, cluster)
             consumption.run(progress.advance)
@@ -391,6 +392,7 @@ class Consumption:
     def __init__(
         self,
         consumer: Any,
+        topics: FollowedTopics,
         output: Output,
         arguments: argparse.Namespace,
         ends: dict[TopicPartition, int],
@@ -399,6 +401,7 @@ class Consumption:
     ) -> None:
         """Set up the run. `ends` holds the end offset that --to selects for each partition, if any."""
         self._consumer = consumer
+        self._topics = topics
         self._ends = ends
         self._output = output
         self._grouped = bool(arguments.group)
@@ -434,7 +437,7 @@ class Consumption:
             )
             if left <= 0:
                 return
-            records = self._before_ends(consumer.poll(SLICE_SECONDS, max_records=left))
+            records = self._before_ends(self._poll(left))
             now_ms = clock.monotonic_ms()
             # Joining the group can take seconds, which do not count toward --timeout.
             is_settled = not self._grouped or membership is None or membership.is_settled
@@ -451,6 +454,16 @@ class Consumption:
                 return
             if self._grouped and now_ms - self._committed_ms >= COMMIT_INTERVAL_MS:
                 self._commit()
+
+    def _poll(self, count_max: int) -> list[Record]:
+        """Return the next records, unless the directory or a topic was deleted or replaced."""
+        try:
+            records: list[Record] = self._consumer.poll(SLICE_SECONDS, max_records=count_max)
+        except UnknownTopicOrPartitionError:
+            self._topics.check(has_records=True)
+            raise
+        self._topics.check(bool(records))
+        return records
 
     def _before_ends(self, records: list[Record]) -> list[Record]:
         """Return the records before `ends`, and seek back to the others so that they are not committed."""
@@ -485,6 +498,9 @@ class Consumption:
     def _commit(self) -> None:
         written, self._written = self._written, {}
         self._committed_ms = self._clock.monotonic_ms()
+        if written:  # the offsets of a deleted topic must not be committed for its successor
+            unchanged = self._topics.unchanged()
+            written = {tp: offset for tp, offset in written.items() if tp.topic in unchanged}
         if not written:
             return
         try:

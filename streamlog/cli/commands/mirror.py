@@ -12,9 +12,11 @@ from streamlog.backends.local.opening import open_for_command
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_sync
 from streamlog.cli.failures import CommandError, UsageError
+from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import connection_options, made, require_directory
 from streamlog.cli.terminal import Terminal
+from streamlog.client.cluster.staleness import check_directory
 from streamlog.errors import ProducerFencedError
 from streamlog.errors.wording import plural
 
@@ -91,7 +93,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             mirror.check()
             report = mirror.report()
         else:
-            report = _copy(mirror, arguments, interrupts, terminal)
+            report = _copy(mirror, source, target, arguments, interrupts, terminal)
         _print_report(report, arguments, terminal)
         mirror.blocked.check()
         return interrupts.exit_code
@@ -123,18 +125,26 @@ def _check(arguments: argparse.Namespace) -> None:
 
 
 def _copy(
-    mirror: Mirror, arguments: argparse.Namespace, interrupts: Interrupts, terminal: Terminal
+    mirror: Mirror,
+    source: Cluster,
+    target: Cluster,
+    arguments: argparse.Namespace,
+    interrupts: Interrupts,
+    terminal: Terminal,
 ) -> MirrorReport:
     groups: dict[str, dict[TopicPartition, int]] = {}
     total = None if arguments.follow else sum(topic.offsets for topic in mirror.topics.values())
     mirror.begin()
+    topics = FollowedTopics(source, mirror.topics if arguments.follow else ())
     if arguments.follow:
         terminal.note(f"streamlog: following {arguments.source}; press Ctrl-C to stop")
     with terminal.progress("copying", total, "records") as progress:
         try:
             while interrupts.requested is None and not mirror.at_end:
-                progress.advance(mirror.step(SLICE_SECONDS))
+                check_directory(target)
+                progress.advance(copied := mirror.step(SLICE_SECONDS))
                 if arguments.follow:
+                    topics.report_changes(mirror.topics, bool(copied), terminal)
                     _add(groups, mirror.refresh())
         except ProducerFencedError as error:
             raise CommandError(

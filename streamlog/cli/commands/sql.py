@@ -5,7 +5,7 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from itertools import pairwise
 from math import isfinite
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Any, Final, TextIO
 
 from streamlog.cli.arguments import Commands, add_command, add_kafka_config
 from streamlog.cli.commands.sql_output import write
+from streamlog.cli.following import watching_directory
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
@@ -69,8 +70,13 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         with Path(text).open(encoding="utf-8") as file:
             text = _read(file)
     with _cluster_for(text, arguments) as cluster:
-        write(cluster.sql(text, *map(_value, arguments.values)), format, terminal)
+        _write(cluster, cluster.sql(text, *map(_value, arguments.values)), format, terminal)
     return _keep_running(arguments, terminal) if arguments.keeps_running else 0
+
+
+def _write(cluster: Any, rows: Any, format: str, terminal: Terminal) -> None:
+    with nullcontext() if rows.is_finite else watching_directory(cluster, rows.close):
+        write(rows, format, terminal)
 
 
 def _is_interactive() -> bool:
@@ -82,7 +88,8 @@ def _keep_running(arguments: argparse.Namespace, terminal: Terminal) -> int:
         names = [row.name for row in cluster.sql("SHOW QUERIES")]
         if names:
             terminal.note(f"running {', '.join(names)}; press Ctrl-C to stop")
-        cluster.sql.run()
+        with watching_directory(cluster, cluster.sql.stop):
+            cluster.sql.run()
     return 0
 
 
@@ -106,7 +113,7 @@ def _prompt(arguments: argparse.Namespace, format: str, terminal: Terminal) -> i
             rows: Rows = cluster.sql(text)
             variables[:] = map(tuple, cluster.sql("SHOW VARIABLES"))
             if not rows.is_finite:  # a push query must be printed while the cluster is open
-                write(rows, format, terminal)
+                _write(cluster, rows, format, terminal)
                 return Rows([], [])
             return rows
 

@@ -108,6 +108,8 @@ class ConsumerEngine:
         It returns the next records, or a partition that it fetched into the buffer, or None if it did
         nothing.
         """
+        self.reads_recreated_topics = True
+        """Whether to continue with a topic that replaces an assigned one, instead of raising an error."""
         self.backend = connect(self)
         self._on_close = on_close
         self.caller: int | None = None

@@ -26,7 +26,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
@@ -88,7 +88,7 @@ class ClusterReader:
 
     def __init__(
         self,
-        path: Path,
+        directory: Path | ClusterDirectory,
         config: ClusterConfig,
         find_owner: Callable[[], BrokerCluster | None],
         opening_lock: AbstractContextManager[object],
@@ -105,7 +105,11 @@ class ClusterReader:
         self.metrics = MetricsRegistry(self.runtime.clock)
         self.reader = SnapshotReader(self)
         self.coordinator = StoredGroups(self)
-        self.directory = ClusterDirectory.open(path, read_only=True, allow_network_fs=config.allow_network_fs)
+        if not isinstance(directory, ClusterDirectory):
+            directory = ClusterDirectory.open(
+                directory, read_only=True, allow_network_fs=config.allow_network_fs
+            )
+        self.directory = directory
         self._find_owner = find_owner
         self._opening_lock = opening_lock
         self._refresh_lock = self.runtime.lock()
@@ -137,6 +141,7 @@ class ClusterReader:
         self._stores = self._stores or self._find_stores()
 
     def _find_stores(self) -> Stores:
+        self.directory.check_in_place()  # otherwise the image would be continued from another cluster's log
         owner = self._find_owner()
         if owner is not None and not owner.closed:
             brokers = {broker.id: broker.environment for broker in owner.brokers}
@@ -177,6 +182,13 @@ class ClusterReader:
                         self._wait_closed(stores.close())
                     self._stores = self._find_stores()
         raise AssertionError("the last attempt returns or raises")
+
+    def detect_overwriting(self) -> None:
+        """Mark the directory as overwritten if an older copy has been written into the open stores' files."""
+        stores = self._stores
+        with suppress(ClosedError):  # the next read reopens the stores
+            if stores is not None and stores.has_lost_commits():
+                self.directory.is_overwritten = True
 
     def _reject_unprotected(self) -> None:
         """Raise ReadOnlyError if the directory has an owner.

@@ -34,6 +34,7 @@ class Stores:
 
     __slots__ = (
         "_audit",
+        "_marks",
         "borrowed",
         "brokers",
         "incarnation",
@@ -57,6 +58,7 @@ class Stores:
         self.is_protected = is_protected  # whether readers can register in LMDB's lock file
         self.unopened: dict[int, Fault] = {}  # the stores that exist but cannot be opened
         self.opened_commit = -1  # the metadata store's commit id, read before opening the other stores
+        self._marks: tuple[int, ...] = ()
         self._audit = Audit() if self.borrowed else None  # an owner audits each store that it opens
 
     def broker(self, broker_id: int) -> Environment:
@@ -90,6 +92,14 @@ class Stores:
     def marks(self) -> tuple[int, ...]:
         """Return a value that changes with every commit of the owner."""
         return visible_commit(self.metadata), *(visible_commit(e) for e in self.brokers.values())
+
+    def has_lost_commits(self) -> bool:
+        """Return whether a store's latest commit is older than at the previous call, which no owner causes."""
+        if self.borrowed or not self.is_protected:
+            return False
+        before = self._marks  # read first, because another thread may store later ones
+        marks = self._marks = self.marks()
+        return any(mark < earlier for mark, earlier in zip(marks, before, strict=False))
 
     def close(self) -> list[Environment]:
         """Close the environments opened here, and return those that a snapshot still keeps open."""

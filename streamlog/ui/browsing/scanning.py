@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
+from streamlog.client.cluster.staleness import reject_recreated_topics
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 
 if TYPE_CHECKING:
@@ -97,6 +98,7 @@ class Scanner:
                 auto_offset_reset="earliest",
                 fetch_max_wait_ms=20,
             )
+            reject_recreated_topics(self._consumer)
         return self._consumer
 
     def first_at(self, partitions: Iterable[int], timestamp: int) -> dict[int, int | None]:

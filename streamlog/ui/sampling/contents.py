@@ -62,6 +62,7 @@ class Letters(msgspec.Struct, frozen=True):
     is_complete: bool = True
     groups: list[LetterGroup] = []
     error: str | None = None
+    topic_id: str = ""
 
 
 class ContentsSample(msgspec.Struct, frozen=True):
@@ -129,8 +130,8 @@ class ContentsProbe(Probe[ContentsSample]):
         super().__init__(cluster, runtime, budget, ContentsSample())
         self._partitions, self._components = partitions, components
         self._wanted: Sequence[str] = ()
-        self._inspected: dict[str, tuple[int, int | None]] = {}
-        """The time at which each topic's format was detected, and its number of records then."""
+        self._inspected: dict[str, tuple[int, int | None, str]] = {}
+        """The time at which each topic's format was detected, and its number of records and its id then."""
         self._with_errors: set[str] = set()
         self._letters_of: dict[str, TopicSample] = {}
 
@@ -146,7 +147,10 @@ class ContentsProbe(Probe[ContentsSample]):
         names = [name for name in dict.fromkeys([*self._wanted, *topics]) if name in topics]
         for name in islice((name for name in names if self._is_due(topics[name], now_ms)), FORMATS_MAX):
             if (found := self._format(topics[name])) is not None:
-                formats[name], self._inspected[name] = found, (now_ms, topics[name].records)
+                formats[name], self._inspected[name] = (
+                    found,
+                    (now_ms, topics[name].records, topics[name].topic_id),
+                )
         targets = {
             components.nodes[edge.target].name for edge in components.edges if edge.kind == "dead_letters"
         }
@@ -158,7 +162,9 @@ class ContentsProbe(Probe[ContentsSample]):
     def _is_due(self, topic: TopicSample, now_ms: int) -> bool:
         if topic.records is None or topic.name not in self._inspected:
             return topic.records is not None
-        inspected_ms, records = self._inspected[topic.name]
+        inspected_ms, records, topic_id = self._inspected[topic.name]
+        if topic_id != topic.topic_id:
+            return True
         return records != topic.records and (not records or now_ms - inspected_ms > FORMAT_MS)
 
     def _format(self, topic: TopicSample) -> str | None:
@@ -191,6 +197,6 @@ class ContentsProbe(Probe[ContentsSample]):
                 is_resent = connectors.resent_filter(self.cluster, topic.name)
                 if not any(is_resent(*position) for group in before.groups for position in group.positions):
                     return before
-            return read_letters(self.cluster, topic.name)
+            return msgspec.structs.replace(read_letters(self.cluster, topic.name), topic_id=topic.topic_id)
         except StreamlogError as error:
             return Letters(topic.name, None, error=str(error))

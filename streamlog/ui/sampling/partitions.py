@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog.client.cluster.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe
@@ -25,6 +26,8 @@ class TopicSample(msgspec.Struct, frozen=True, gc=False):
     """The state of one topic. `records` counts offsets, which include transaction markers."""
 
     name: str
+    topic_id: str
+    """Empty in the samples of a Kafka cluster."""
     partitions: tuple[PartitionState, ...]
     records: int | None
     size_bytes: int | None
@@ -76,7 +79,7 @@ def total(values: Iterable[int | None]) -> int | None:
     return result
 
 
-def topic_sample(name: str, partitions: tuple[PartitionState, ...]) -> TopicSample:
+def topic_sample(name: str, topic_id: str, partitions: tuple[PartitionState, ...]) -> TopicSample:
     records: int | None = 0
     under_replicated = offline = 0
     for partition in partitions:
@@ -89,7 +92,7 @@ def topic_sample(name: str, partitions: tuple[PartitionState, ...]) -> TopicSamp
         elif len(partition.isr) < len(partition.replicas):
             under_replicated += 1
     size_bytes = total([partition.size_bytes for partition in partitions])
-    return TopicSample(name, partitions, records, size_bytes, under_replicated, offline)
+    return TopicSample(name, topic_id, partitions, records, size_bytes, under_replicated, offline)
 
 
 class PartitionsProbe(Probe[ClusterSample]):
@@ -115,13 +118,17 @@ class PartitionsProbe(Probe[ClusterSample]):
 
     def sample(self, now_ms: int) -> ClusterSample:
         before = self.result.topics
-        topics = {}
+        topics, ids = {}, {} if self._is_kafka else topic_ids(self.cluster)
         for name, partitions in self.cluster.describe_partitions().items():
-            old = before.get(name)
+            old, topic_id = before.get(name), ids.get(name, "")
+            if old is not None and old.topic_id != topic_id:
+                if old.topic_id:  # otherwise it was created during the previous sample
+                    self._ends.pop(name, None)
+                old = None
             if old is not None and old.partitions == partitions:
                 topics[name] = old
             else:
-                topics[name] = topic_sample(name, partitions)
+                topics[name] = topic_sample(name, topic_id, partitions)
                 self._count(name, partitions, () if old is None else old.partitions)
         if len(self._ends) > len(topics):
             self._remove_deleted(topics)

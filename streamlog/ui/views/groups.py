@@ -8,6 +8,7 @@ from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
 from streamlog import TopicPartition
+from streamlog.client.cluster.staleness import topic_ids
 from streamlog.errors import StreamlogError
 from streamlog.ui.charts import Line, line_chart, sparkline
 from streamlog.ui.formatting import DAY_MS, count_of, duration, instant, parse_time, visible
@@ -16,9 +17,11 @@ from streamlog.ui.views import health
 from streamlog.ui.views.pages import (
     INTEGER_MAX,
     action,
+    changing,
     choice,
     confirmed,
     current_site,
+    note_topics,
     page,
     paged,
     parse_integer,
@@ -113,6 +116,7 @@ def _preview(group: GroupSample) -> dict[str, Any]:
     handle = current_site().cluster.consumer_group(group.name, default_api_timeout_ms=10 * TIMEOUT_MS)
     topic = request.args.get("topic")
     try:
+        note_topics(topic_ids(current_site().cluster, [topic] if topic else group.topics))
         target = handle.reset_offsets(_target(), topics=[topic] if topic else None, dry_run=True)
         committed = handle.offsets()
     except (StreamlogError, BadRequest) as error:
@@ -136,7 +140,7 @@ def reset() -> str:
         offsets[TopicPartition(topic, parse_integer("partition", number))] = parse_integer("offset", offset)
     if not offsets:
         raise BadRequest("There are no offsets to reset.")
-    with site.changing() as cluster:
+    with changing(*{tp.topic for tp in offsets}) as cluster:
         cluster.consumer_group(name).reset_offsets(offsets)
     site.sampler.refresh(site.sampler.groups)
     return confirmed(f"Reset the offsets of {count_of(len(offsets), 'partition')}.", url("/group", name=name))

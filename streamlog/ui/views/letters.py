@@ -11,7 +11,18 @@ from werkzeug.exceptions import BadRequest, NotFound
 from streamlog import connectors
 from streamlog.ui.formatting import count_of
 from streamlog.ui.sampling.contents import LetterGroup, Letters
-from streamlog.ui.views.pages import action, confirmed, current_site, page, paged, parse_integer, render, url
+from streamlog.ui.views.pages import (
+    action,
+    changing,
+    confirmed,
+    current_site,
+    note_topics,
+    page,
+    paged,
+    parse_integer,
+    render,
+    url,
+)
 
 GROUPS_SHOWN: Final = 20
 
@@ -47,6 +58,8 @@ def letters() -> Response:
     found = probe.result.letters
     topic = request.args.get("topic") or max(found, key=lambda name: bool(found[name].count), default=None)
     chosen = None if topic is None else _find(topic)
+    if chosen is not None and chosen.topic_id:
+        note_topics({chosen.topic: chosen.topic_id})
     groups, paging = paged([] if chosen is None else chosen.groups, GROUPS_SHOWN)
     data = {
         "topics": {name: letters.count for name, letters in found.items()},
@@ -75,7 +88,7 @@ def resend() -> str:
         ]
         if not offsets:
             raise BadRequest("These letters have already been resent.")
-    with site.changing() as cluster:
+    with changing(topic) as cluster:
         resent = connectors.resend(cluster, topic, offsets=offsets)
     site.sampler.refresh(site.sampler.partitions, site.sampler.contents)
     sent = [f"{count_of(count, 'letter')} to {name}" for name, count in resent.topics.items()]

@@ -1,7 +1,7 @@
 """The message browser: seek, filter, follow and export the records of a topic.
 
 The URL holds all state. `cursor` has the ranges of offsets to search, which keeps a list unchanged while the
-user inspects its records.
+user inspects its records. `topic_id` identifies the topic that those offsets belong to.
 """
 
 from __future__ import annotations
@@ -14,9 +14,10 @@ from typing import Final
 
 from flask import Blueprint, Response, request
 from msgspec.structs import replace
-from werkzeug.exceptions import BadRequest, TooManyRequests
+from werkzeug.exceptions import BadRequest, Gone, TooManyRequests
 
 from streamlog import Cancellation
+from streamlog.client.cluster.staleness import check_topics
 from streamlog.ui import charts
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.histogram import Bars, Histogram
@@ -136,19 +137,19 @@ def _at_cursor(ranges: Ranges) -> Ranges:
     return _clipped({int(match[1]): (int(match[2]), int(match[3])) for match in found if match}, ranges)
 
 
-def _listing(topic: str, filter: Filter, ranges: Ranges, start: str) -> Listing:
+def _listing(topic: TopicSample, filter: Filter, ranges: Ranges, start: str) -> Listing:
     """Find or start the job for the current URL, and give it a moment to produce results."""
     site, is_opened = current_site(), not is_poll() and "cursor" not in request.args
-    arguments = site.runtime, site.cluster, topic, filter, ranges
+    arguments = site.runtime, site.cluster, topic.name, filter, ranges
     wait_ms = JSON_WAIT_MS if is_json() else WAIT_MS
     if request.args.get("follow"):
-        key = ("follow", topic, filter, tuple(ranges))
+        key = ("follow", topic.name, topic.topic_id, filter, tuple(ranges))
         follow = site.jobs.get(key, lambda: Follow(*arguments), lambda job: is_opened or job.is_cancelled)
         follow.update(wait_ms)
         return follow
     is_forward = start != "newest"
     search = site.jobs.get(
-        ("search", topic, filter, is_forward, _cursor(ranges)),
+        ("search", topic.name, topic.topic_id, filter, is_forward, _cursor(ranges)),
         lambda: Search(*arguments, is_forward),
         lambda job: is_opened and (job.is_done or job.is_cancelled),
     )
@@ -156,14 +157,14 @@ def _listing(topic: str, filter: Filter, ranges: Ranges, start: str) -> Listing:
     return search
 
 
-def _histogram(topic: str, ranges: Ranges, whole: Ranges) -> Histogram:
+def _histogram(topic: TopicSample, ranges: Ranges, whole: Ranges) -> Histogram:
     site, args = current_site(), request.args
-    key = ("histogram", topic, tuple(ranges), args.get("since"), args.get("until"))
+    key = ("histogram", topic.name, topic.topic_id, tuple(ranges), args.get("since"), args.get("until"))
     previous = site.jobs.find(key)
 
     def create() -> Histogram:
         reusable = previous if isinstance(previous, Histogram) and is_poll() else None
-        return Histogram(site.runtime, site.cluster, topic, ranges, whole, reusable)
+        return Histogram(site.runtime, site.cluster, topic.name, ranges, whole, reusable)
 
     def is_outdated(job: Histogram) -> bool:
         is_old = site.runtime.clock.monotonic_ms() - job.started_ms > max(HISTOGRAM_MS, 50 * job.elapsed_ms)
@@ -205,6 +206,7 @@ def _columns(entries: list[RecordPreview], is_narrow: bool) -> tuple[dict[str, s
 @page(blueprint, "/topics/<name>/messages", is_sampled=False)
 def messages(name: str) -> Response:
     topic, filter = find_topic(name), _filter()
+    first_id = _first_id(topic)
     start, is_following = (
         choice("from", ("newest", "oldest", "offset", "time")),
         bool(request.args.get("follow")),
@@ -212,9 +214,9 @@ def messages(name: str) -> Response:
     committed = _committed(topic)
     indexed, selected = _of_period(name, committed)
     ranges = _at_cursor(_from_start(name, selected, start))
-    job = _listing(name, filter, ranges, start)
+    job = _listing(topic, filter, ranges, start)
     is_running, found = not job.is_done, job.found
-    histogram = _histogram(name, indexed, committed)
+    histogram = _histogram(topic, indexed, committed)
     is_drawing, bars = not histogram.is_done, histogram.bars
     detail = record_detail(topic, request.args["record"]) if request.args.get("record") else None
     kinds, shown = _columns(found.entries, detail is not None)
@@ -242,7 +244,7 @@ def messages(name: str) -> Response:
                 *_time_warnings(histogram, selected, committed),
                 *found.warnings,
             ],
-            "next": here(cursor=_cursor(found.rest), record=None)
+            "next": here(cursor=_cursor(found.rest), record=None, topic_id=topic.topic_id)
             if length(found.rest) and not is_following
             else None,
         },
@@ -263,8 +265,8 @@ def messages(name: str) -> Response:
         "messages.html",
         data,
         is_live=is_running or is_drawing,
-        poll_url=here(cursor=pinned),
-        list_url=here(cursor=pinned, record=None),
+        poll_url=here(cursor=pinned, topic_id=first_id if is_following else topic.topic_id),
+        list_url=here(cursor=pinned, record=None, topic_id=topic.topic_id),
         shown=shown,
         filter=filter,
         start=start,
@@ -275,7 +277,17 @@ def messages(name: str) -> Response:
     )
 
 
+def _first_id(topic: TopicSample) -> str:
+    """Return the id that the topic had when the URL was made. Reject offsets that refer to a deleted topic."""
+    topic_id = request.args.get("topic_id") or topic.topic_id
+    if topic_id != topic.topic_id and (request.args.get("cursor") or request.args.get("record")):
+        raise Gone(f"Topic {topic.name} was deleted and recreated, so these records no longer exist.")
+    return topic_id
+
+
 def _omissions(topic: TopicSample) -> Iterator[str]:
+    if _first_id(topic) != topic.topic_id:
+        yield "The topic was deleted and recreated. These records are from the new topic."
     if offline := [
         str(partition.number) for partition in topic.partitions if partition.high_watermark is None
     ]:
@@ -322,6 +334,9 @@ def export_records(name: str) -> Response:
                     export.record_row(site.cluster, record) for record in export.matching(scanner, ranges)
                 )
                 yield from (export.as_csv if kind == "csv" else export.as_json_lines)(export.COLUMNS, rows)
+                check_topics(
+                    site.cluster, {name: topic.topic_id}
+                )  # break off a download that may be incomplete
         finally:
             site.exports.discard(cancellation)
 

@@ -4,16 +4,19 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from functools import wraps
 from typing import Any, Final, NamedTuple, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
-from flask import Blueprint, Response, current_app, redirect, render_template, request
+from flask import Blueprint, Response, current_app, g, redirect, render_template, request
 from jinja2 import BytecodeCache
 from jinja2.bccache import Bucket
 from werkzeug.exceptions import BadRequest, Forbidden
 
+from streamlog import Cluster
+from streamlog.ui import shown_topics
 from streamlog.ui.charts import Mark
 from streamlog.ui.sampling.history import History, Window
 from streamlog.ui.site import Notice, Site
@@ -60,6 +63,28 @@ def is_poll() -> bool:
 
 def is_json() -> bool:
     return request.path.endswith(".json")
+
+
+# -- the topics that a page shows ----------------------------------------------------------------------------
+
+
+def note_topics(ids: Mapping[str, str]) -> None:
+    """Note the ids of topics that this page shows. Look them up before the data, so that they are never newer."""
+    g.topic_ids = {**ids, **g.get("topic_ids", {})}
+
+
+def form_token() -> str:
+    """Return the token for this page's forms."""
+    return shown_topics.form_token(current_site().form_token, g.get("topic_ids", {}))
+
+
+def sent_form_token() -> str:
+    return request.form.get("form_token", "")
+
+
+def changing(*topics: str) -> AbstractContextManager[Cluster]:
+    """Provide a writable cluster, unless one of the topics was recreated since the form's page was loaded."""
+    return current_site().changing(sent_form_token(), topics)
 
 
 # -- URLs and parameters -------------------------------------------------------------------------------------
@@ -185,7 +210,7 @@ def render(template: str, data: Mapping[str, Any], /, *, is_live: bool = True, *
     """Respond with a page, or with its `data` if the path ends with `.json`. `drawing` is for the page only."""
     site = current_site()
     if is_json():
-        return json_response({**data, "form_token": site.form_token})
+        return json_response({**data, "form_token": form_token()})
     done = request.args.get("done")
     frame = {
         "badges": badges(site.sampler),

@@ -18,6 +18,7 @@ from streamlog.ui.formatting import size, visible
 from streamlog.ui.sampling.partitions import TopicSample
 from streamlog.ui.views.pages import (
     action,
+    changing,
     choice,
     confirmed,
     current_site,
@@ -258,7 +259,7 @@ def produce(name: str) -> str:
     ]
     headers = [header for header in headers if header[0] not in replaced]
     timeouts = {"max_block_ms": SEND_MS, "request_timeout_ms": SEND_MS // 2, "delivery_timeout_ms": SEND_MS}
-    with site.changing() as cluster, cluster.producer(timeouts, client_id="streamlog-ui") as producer:
+    with changing(name) as cluster, cluster.producer(timeouts, client_id="streamlog-ui") as producer:
         sent = producer.send(name, value, key=key, partition=number, headers=headers).result()
     position = f"{sent.partition}@{sent.offset}"
     return confirmed(f"Sent {name}-{position}.", url(f"/topics/{name}/messages", record=position))

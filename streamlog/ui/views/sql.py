@@ -6,20 +6,26 @@ A URL can only run a statement read-only. One that changes something must come f
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Sequence
+from contextlib import AbstractContextManager
 from datetime import date, datetime, timezone
 from decimal import Decimal
+from functools import partial
 from typing import Any, Final
 
 from flask import Blueprint, Response, request
-from werkzeug.exceptions import BadRequest, NotFound
+from werkzeug.exceptions import BadRequest, Conflict, NotFound
 
+from streamlog import Cluster
+from streamlog.client.cluster.staleness import topic_ids
 from streamlog.errors import ReadOnlyError, SqlError
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query
 from streamlog.ui.browsing.values import as_text, cell
 from streamlog.ui.charts import COLORS, Chart, Line, bar_chart, line_chart, value_ticks
 from streamlog.ui.formatting import compact, number, timestamp, visible
+from streamlog.ui.site import Site
 from streamlog.ui.views.pages import (
     action,
     choice,
@@ -29,9 +35,11 @@ from streamlog.ui.views.pages import (
     is_json,
     is_poll,
     json_response,
+    note_topics,
     page,
     paged,
     render,
+    sent_form_token,
     url,
 )
 from streamlog.values.numbers import with_finite_numbers
@@ -61,12 +69,23 @@ def run() -> str:
     if not text:
         return "/sql"
     site.jobs.cancel(request.form.get("job", ""))
-    run_id, changing = site.new_id(), site.changing if site.allow_changes else None
+    run_id = site.new_id()
+    changing = partial(_changing, site, sent_form_token(), text) if site.allow_changes else None
     site.jobs.get(("run", run_id), lambda: Query(site.runtime, site.cluster, text, changing))
     is_short = len(text) <= URL_CHARACTERS_MAX
     if is_short:
         site.statements = tuple(dict.fromkeys((text, *site.statements)))[:HISTORY_MAX]
     return url("/sql", q=text if is_short else None, run=run_id, chart=request.form.get("chart"))
+
+
+def _changing(site: Site, form_token: str, text: str) -> AbstractContextManager[Cluster]:
+    """Provide a writable cluster, unless a topic that the statements name, or its stream or table, was recreated."""
+    words = {word.upper() for pattern in (r"\w+", r"[\w.-]+") for word in re.findall(pattern, text)}
+    topics = {name for name in site.cluster.topics if name.upper() in words}
+    for kind in ("STREAMS", "TABLES"):
+        rows = site.cluster.sql(f"SHOW {kind}", read_only=True)
+        topics.update(row.topic for row in rows if row.name.upper() in words)
+    return site.changing(form_token, topics)
 
 
 def _query() -> tuple[Query | None, str | None]:
@@ -85,7 +104,7 @@ def _error(query: Query) -> dict[str, Any] | None:
     error, site = query.error, current_site()
     if error is None:
         return None
-    message = str(error)
+    message = str(error.description if isinstance(error, Conflict) else error)
     if isinstance(error, ReadOnlyError):
         message = f"This statement changes something. {site.changes_denied or 'Press Run to execute it.'}"
     position = (error.line, error.column) if isinstance(error, SqlError) else (None, None)
@@ -95,6 +114,8 @@ def _error(query: Query) -> dict[str, Any] | None:
 @page(blueprint, "/sql", is_sampled=False)
 def sql() -> Response:
     site = current_site()
+    if not site.is_kafka:
+        note_topics(topic_ids(site.cluster))
     query, run_id = _query()
     topics = [
         name

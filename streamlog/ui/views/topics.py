@@ -9,6 +9,7 @@ from typing import Any, Final
 from flask import Blueprint, Response, redirect, request
 from werkzeug.exceptions import NotFound, ServiceUnavailable
 
+from streamlog.client.cluster.staleness import topic_ids
 from streamlog.connectors import without_passwords
 from streamlog.errors import LeaderNotAvailableError, StreamlogError
 from streamlog.ui.charts import Line, line_chart, sparkline
@@ -18,9 +19,12 @@ from streamlog.ui.sampling.sampler import Sampler
 from streamlog.ui.views import health
 from streamlog.ui.views.pages import (
     action,
+    changing,
     confirmed,
     current_site,
     integer,
+    is_poll,
+    note_topics,
     page,
     paged,
     parse_integer,
@@ -38,6 +42,7 @@ blueprint = Blueprint("topics", __name__)
 
 def topic_rows(sampler: Sampler, topics: Sequence[TopicSample]) -> list[dict[str, Any]]:
     """Describe topics for a table."""
+    note_topics({topic.name: topic.topic_id for topic in topics if topic.topic_id})
     sampler.contents.want([topic.name for topic in topics])
     formats, components = sampler.contents.result.formats, sampler.components.result
     return [
@@ -93,10 +98,15 @@ def find_topic(name: str) -> TopicSample:
     """Return the current state of a topic, or raise NotFound."""
     if (probe := current_site().sampler.partitions).has_failed:  # do not hold a thread until a timeout
         raise ServiceUnavailable(probe.problem)
-    partitions = current_site().cluster.describe_partitions(name).get(name)
+    cluster = current_site().cluster
+    ids = topic_ids(cluster, [name])
+    partitions = cluster.describe_partitions(name).get(name) if ids else None
     if partitions is None:
+        if is_poll():
+            raise NotFound(f"Topic {name[:250]!r} was deleted.")
         raise NotFound(f"There is no topic {name[:250]!r}.")
-    return topic_sample(name, partitions)
+    note_topics(ids)
+    return topic_sample(name, ids[name], partitions)
 
 
 def check_online(topic: TopicSample, number: int) -> None:
@@ -188,7 +198,7 @@ def create() -> str:
 @action(blueprint, "/topics/<name>/options")
 def alter(name: str) -> str:
     option, value = request.form.get("option", "").strip(), request.form.get("value", "").strip()
-    with current_site().changing() as cluster:
+    with changing(name) as cluster:
         cluster.topic(name).alter_config({option: value or None})
     text = f"Set {option} to {redacted(option, value)}." if value else f"Reset {option} to its default."
     return _changed(text, f"/topics/{name}/options")
@@ -197,7 +207,7 @@ def alter(name: str) -> str:
 @action(blueprint, "/topics/<name>/partitions")
 def add_partitions(name: str) -> str:
     count = _partition_count(request.form.get("partitions", ""))
-    with current_site().changing() as cluster:
+    with changing(name) as cluster:
         cluster.topic(name).add_partitions(count)
     return _changed(f"{name} now has {count_of(count, 'partition')}.", f"/topics/{name}/partitions")
 
@@ -205,6 +215,6 @@ def add_partitions(name: str) -> str:
 @action(blueprint, "/topics/<name>/delete")
 def delete(name: str) -> str:
     require_name(name)
-    with current_site().changing() as cluster:
+    with changing(name) as cluster:
         cluster.delete_topic(name)
     return _changed(f"Deleted topic {name}.", "/topics")

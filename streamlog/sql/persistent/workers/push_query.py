@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
+from streamlog.client.cluster.staleness import reject_recreated_topics
 from streamlog.client.rows import ResultWarning, Row, Rows
 from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError, SqlError
@@ -146,6 +147,7 @@ class PushConsumers:
     def consumer(self, **options: Any) -> Consumer:
         """Create a consumer. After `end`, it is returned closed, and using it raises ClosedError."""
         consumer = self._cluster.consumer(**options)
+        reject_recreated_topics(consumer)  # the result would mix the records of two topics
         self._consumers.append(consumer)
         if self.is_closed:
             consumer.close()

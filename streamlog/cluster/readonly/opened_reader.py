@@ -1,0 +1,64 @@
+"""The backend of one `open(path, mode="r")`, which fails once the path no longer leads to its directory.
+
+The stores belong to the process's one reader of the directory. Each opening has its own path, because a
+symbolic link that is switched concerns only those that used the link.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from streamlog.cluster.readonly.reader import ClusterReader
+from streamlog.runtime.clock import monotonic_seconds
+
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.readonly.stores import Stores
+
+CHECK_SECONDS: Final = 0.005
+"""How often reads check the directory. It is real time even in a simulation, whose files are real."""
+
+ResultT = TypeVar("ResultT")
+
+
+class OpenedReader(ClusterReader):
+    """The reads of one read-only cluster."""
+
+    def __init__(self, shared: ClusterReader, path: str) -> None:
+        """Create the reader. `shared` is the process's reader of the directory, and `path` is absolute."""
+        super().__init__(
+            shared.directory, shared.given_config, lambda: None, shared.runtime.lock(), shared.runtime
+        )
+        self.shared, self.given_location = shared, path
+        self._next_check_seconds = 0.0
+
+    def check_current(self) -> None:
+        """Raise StaleDirectoryError if the directory was deleted, moved, replaced or overwritten."""
+        self._next_check_seconds = 0.0  # after a failure, every read checks
+        self.check_usable()
+        self.shared.detect_overwriting()
+        self.directory.check_in_place(self.given_location)
+        self._next_check_seconds = monotonic_seconds() + CHECK_SECONDS
+
+    def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
+        if self.closed:
+            self.raise_closed()
+        if monotonic_seconds() >= self._next_check_seconds:
+            self.check_current()
+        return self.shared.with_stores(action)
+
+    def check_usable(self) -> None:
+        if self.closed:
+            self.raise_closed()
+        self.shared.check_usable()
+
+    def owner_here(self) -> BrokerCluster:
+        return self.shared.owner_here()
+
+    def _owned_here(self) -> str | None:
+        return self.shared._owned_here()
+
+    def close(self) -> None:
+        """Reject further reads. The caller releases the shared reader."""
+        self.closed = True
