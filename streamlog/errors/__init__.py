@@ -17,7 +17,8 @@ StreamlogError
                        SchemaNotFoundError, SchemaRegistryUnavailableError)
   storage              StorageError (ClusterLockedError, ReadOnlyError, DiskFullError, StoreFullError,
                        ReadersFullError, CorruptStoreError, UnsupportedFormatError,
-                       NetworkFileSystemError, NotAStreamlogDirectoryError), StoreForkedError
+                       NetworkFileSystemError, NotAStreamlogDirectoryError (StaleDirectoryError)),
+                       StoreForkedError
 ```
 
 Four class attributes help you decide how to handle an error:

@@ -206,11 +206,8 @@ def _columns(entries: list[RecordPreview], is_narrow: bool) -> tuple[dict[str, s
 @page(blueprint, "/topics/<name>/messages", is_sampled=False)
 def messages(name: str) -> Response:
     topic, filter = find_topic(name), _filter()
-    first_id = _first_id(topic)
-    start, is_following = (
-        choice("from", ("newest", "oldest", "offset", "time")),
-        bool(request.args.get("follow")),
-    )
+    first_id, is_following = _first_id(topic), bool(request.args.get("follow"))
+    start = choice("from", ("newest", "oldest", "offset", "time"))
     committed = _committed(topic)
     indexed, selected = _of_period(name, committed)
     ranges = _at_cursor(_from_start(name, selected, start))
