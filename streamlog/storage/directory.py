@@ -240,6 +240,10 @@ class ClusterDirectory:
         self._metadata_file = _status(self._stores_lock.path)
         leave()
 
+    def is_at(self, path: str) -> bool:
+        """Return whether `path` has the FORMAT file that was opened. This is the first test of `is_in_place`."""
+        return _is_same(_status(f"{path}/{FORMAT_FILE}"), self._format_file)
+
     def is_in_place(self, path: str | None = None) -> bool:
         """Return whether `location`, and `path` if it is given, still lead to the cluster that was opened.
 
@@ -248,13 +252,9 @@ class ClusterDirectory:
         """
         if self.in_memory:
             return True
+        if self.is_overwritten or not all(map(self.is_at, {self.location, path or self.location})):
+            return False
         metadata_file = _status(self._stores_lock.path)
-        if self.is_overwritten or not _is_same(_status(f"{self.location}/{FORMAT_FILE}"), self._format_file):
-            return False
-        if path not in (None, self.location) and not _is_same(
-            _status(f"{path}/{FORMAT_FILE}"), self._format_file
-        ):
-            return False
         if self._metadata_file is None:  # a new cluster's stores are created after its directory is opened
             self._metadata_file = metadata_file
             return True

@@ -189,7 +189,7 @@ class ReaderCluster(Cluster):
     def _check_open(self) -> None:
         if self._closed:
             self._reader.raise_closed()
-        self._reader.check_current()
+        self._reader.check_path()
 
 
 def open_reader(

@@ -41,6 +41,12 @@ class OpenedReader(ClusterReader):
         self.directory.check_in_place(self.given_location)
         self._next_check_seconds = monotonic_seconds() + CHECK_SECONDS
 
+    def check_path(self) -> None:
+        """Like `check_current`, but between two of its intervals make only one system call."""
+        self.check_usable()
+        if monotonic_seconds() >= self._next_check_seconds or not self.directory.is_at(self.given_location):
+            self.check_current()
+
     def with_stores(self, action: Callable[[Stores], ResultT]) -> ResultT:
         if self.closed:
             self.raise_closed()
