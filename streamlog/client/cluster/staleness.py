@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -22,9 +22,11 @@ def check_directory(cluster: Cluster) -> None:
 
     A read-only cluster does this by itself. A writable one keeps using the files that it has open.
     """
-    directory = backend_of(cluster).directory
-    if isinstance(directory, ClusterDirectory):
-        directory.check_in_place(str(cluster.path))
+    backend: Any = backend_of(cluster)
+    if hasattr(type(backend), "check_current"):  # a read-only cluster also notices overwritten files
+        backend.check_current()
+    elif isinstance(backend.directory, ClusterDirectory):
+        backend.directory.check_in_place(str(cluster.path))
 
 
 def topic_ids(cluster: Cluster, names: Iterable[str] | None = None) -> dict[str, str]:
