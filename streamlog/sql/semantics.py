@@ -12,6 +12,7 @@ Version   Changes
           Keys from undeclared dates, times and decimals have no quotes.
 4         Columns whose names differ only in case are distinct, and TIMESTAMPDIFF counts complete units.
 5         All sums of floating-point numbers over a table are exact, and DISTINCT keeps NULL in every query.
+          NaN equals NaN, `*` merges the columns of USING, and RANGE over a DATE needs an INTERVAL.
 """
 
 from __future__ import annotations
@@ -54,6 +55,8 @@ def noting_outdated() -> Iterator[list[str]]:
 
 def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     """Rewrite a stored query so that it computes the types that its state was built with."""
+    if semantics <= FOURTH_SEMANTICS:
+        query = changed(query, _as_fourth_version)
     if semantics <= THIRD_SEMANTICS:
         query = changed(query, _as_third_version)
     if semantics <= SECOND_SEMANTICS:
@@ -61,6 +64,19 @@ def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     if semantics == FIRST_SEMANTICS:
         query = changed(query, _as_first_version)
     return query
+
+
+def _as_fourth_version(node: syntax.Node) -> syntax.Node | None:
+    marked: syntax.Node
+    if isinstance(node, (syntax.Binary, syntax.Over)) and node.is_first_version:
+        return None
+    if isinstance(node, syntax.Over) or (isinstance(node, syntax.Binary) and node.operator in ("=", "<>")):
+        marked = replace(node, is_first_version=True)
+    elif isinstance(node, syntax.Join) and node.using:  # The parser has added its conditions to ON.
+        marked = replace(node, using=())
+    else:
+        return None
+    return changed(marked, _as_fourth_version)  # type: ignore[no-any-return]
 
 
 def _as_third_version(node: syntax.Node) -> syntax.Node | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
+from datetime import datetime, timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -172,8 +173,18 @@ class Sql:
 
 
 def _parameter(value: Any) -> Any:
-    """Convert a NumPy scalar, such as a cell of a data frame, to a Python value, and a time to UTC."""
-    if type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
+    """Convert the scalars of NumPy and pandas to Python values, and times to UTC, also in lists and dicts."""
+    if type(value) is list:
+        return list(map(_parameter, value))
+    if type(value) is dict:
+        return {name: _parameter(item) for name, item in value.items()}
+    if type(value).__name__ in ("NaTType", "NAType"):
+        return None
+    if isinstance(value, datetime) and type(value) is not datetime:
+        value = datetime.combine(value.date(), value.timetz())
+    elif isinstance(value, timedelta):
+        value = timedelta(value.days, value.seconds, value.microseconds)
+    elif type(value).__module__ == "numpy" and getattr(value, "shape", None) == ():
         kind = value.dtype.kind  # Python has no nanoseconds, so `item` would return those as an integer.
         value = (value.astype(f"{kind}8[us]") if kind in "mM" and "ns" in value.dtype.str else value).item()
     return in_utc(value)

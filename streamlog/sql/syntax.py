@@ -172,6 +172,10 @@ class Over(Node, frozen=True):
     """
     span: tuple[float | None, float | None] | None = None
     """For RANGE with an offset, the frame as offsets from the row's ORDER BY value. An INTERVAL is in ms."""
+    has_number: bool = False
+    """Whether an offset of `span` is written as a number other than 0, instead of an INTERVAL."""
+    is_first_version: bool = False
+    """Whether the node belongs to a query that was stored when such a number was accepted for a DATE."""
     window: str | None = None
     """The name in `OVER name`, until the parser replaces it with its definition."""
 

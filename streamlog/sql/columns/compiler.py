@@ -9,6 +9,7 @@ NULL propagates through everything except AND, OR, IS and the functions that han
     5 / 2          2, because integer division truncates towards zero
     1 / 0          NULL
     NULL = NULL    NULL; use IS NOT DISTINCT FROM to compare NULLs
+    NaN = NaN      TRUE, as in joins and groups
     'a' < 1        an error if the types are known
 
 See `coercion` for operands of different types.
@@ -38,6 +39,7 @@ from streamlog.sql.functions.operators import (
     distinct,
     divide_decimals,
     divide_parts,
+    equal_doubles,
     is_in,
     item,
     like,
@@ -65,6 +67,7 @@ from streamlog.sql.functions.types import (
 )
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in
+from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Parameters, SqlValue
 
 _CONSTANTS: Final = (syntax.Literal, syntax.Parameter)
@@ -186,6 +189,9 @@ class Compiler:
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
+            if sign in ("=", "<>") and not node.is_first_version and all(map(_can_be_nan, nodes, both)):
+                equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"
+                return self._made(both, equal.format, BOOLEAN)
             if _is_same_kind(left.type, right.type):
                 return self._made(both, f"{{}} {_SIGNS[sign]} {{}}".format, BOOLEAN)
             return self._made(both, call, BOOLEAN, makes_null=True)
@@ -485,7 +491,14 @@ class Compiler:
 
     def over(self, node: syntax.Over) -> CompiledExpression:
         """Type-check a window function call. The query executor computes its column separately."""
+        node = window_functions.with_common_type(node, lambda part: self.compile(part).type)
         given = [argument for argument in node.arguments if not isinstance(argument, syntax.Star)]
+        if node.has_number and self.compile(node.order_by[0].expression).type.name == "DATE":
+            if not node.is_first_version:
+                raise self.scope.error(
+                    node, "RANGE over a DATE needs a unit, as in INTERVAL 6 DAYS PRECEDING"
+                )
+            note_outdated("a number in RANGE over a DATE counts milliseconds")
         for expression in (*node.partition_by, *(each.expression for each in node.order_by)):
             self.compile(expression)
         found = window_functions.type_of(node.name, [self.compile(argument).type for argument in given])
@@ -530,6 +543,12 @@ def value_of(
     compile = compiler.coercion.exactly if target.contains("DECIMAL") else compiler.compile
     (found,) = compiler.loop(["row"], compile(expression).source)([0])
     return found
+
+
+def _can_be_nan(node: syntax.Expression, operand: CompiledExpression) -> bool:
+    return operand.type.name == "DOUBLE" and not (
+        isinstance(node, syntax.Literal) and node.value == node.value
+    )
 
 
 def _is_same_kind(left: SqlType, right: SqlType) -> bool:

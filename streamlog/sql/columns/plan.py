@@ -380,7 +380,7 @@ class Plan:
         for number, item in enumerate(query.select, 1):
             expression = item.expression
             if isinstance(expression, syntax.Star):
-                found += self._all(expression, table)
+                found += self.expanded(expression, table)
                 continue
             if isinstance(expression, syntax.Field) and expression.name == "*":
                 names = [name for name, _ in self.rows.check(expression.operand).type.fields]
@@ -396,7 +396,7 @@ class Plan:
             found.append(ResultColumn(name, expression, source))
         return found
 
-    def _all(self, star: syntax.Star, table: QueryInput) -> list[ResultColumn]:
+    def expanded(self, star: syntax.Star, table: QueryInput) -> list[ResultColumn]:
         """Expand `*` or `c.*` into result columns."""
         found = []
         for column in table.shown:
@@ -408,7 +408,7 @@ class Plan:
                 found.append(ResultColumn(name, expression, source))
         if not found:
             raise error_at(self.text, star.at, star.width, f"unknown source {star.source!r}")
-        return found
+        return _with_merged_columns(found, self.query) if star.source is None else found
 
     # -- grouping ----------------------------------------------------------------------------------------
 
@@ -593,6 +593,26 @@ def is_predicate(condition: syntax.Expression) -> bool:
 def is_repeatable(condition: syntax.Expression) -> bool:
     """Return whether a condition can be evaluated twice for a row. UDFs, RANDOM and failed casts would reveal it."""
     return not any(isinstance(part, (syntax.Call, syntax.Cast, Lookup)) for part in parts_of(condition))
+
+
+def _with_merged_columns(columns: list[ResultColumn], query: syntax.Query) -> list[ResultColumn]:
+    """Give the left one of each pair of USING columns the value from the side that is present, and drop the other."""
+    for join in query.joins:
+        alias = (join.source.alias or join.source.name).upper()
+        sources = [(column.source or "").upper() for column in columns]
+        earlier = columns[: sources.index(alias)] if alias in sources else []
+        for name in join.using:
+            same = [column for column in columns if column.name == name]
+            same += [column for column in columns if column.name.upper() == name.upper()]
+            left = next((column for column in same if column in earlier), None)
+            right = next((column for column in same if (column.source or "").upper() == alias), None)
+            if left is not None and right is not None:
+                both = syntax.Call(
+                    "COALESCE", (left.expression, right.expression), at=join.at, width=join.width
+                )
+                left.expression = {"RIGHT": right.expression, "FULL": both}.get(join.kind, left.expression)
+                columns.remove(right)
+    return columns
 
 
 def _unique_names(columns: Sequence[ResultColumn], ignores_case: bool) -> list[str]:

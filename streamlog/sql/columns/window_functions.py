@@ -13,9 +13,9 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Sequence
-from datetime import date, timedelta
+from datetime import date, datetime, time, timedelta
 from decimal import Decimal, localcontext
-from math import inf
+from itertools import compress
 from typing import Any, Final
 
 import msgspec
@@ -24,10 +24,21 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.columns.sort import keys_of, ordered
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
+from streamlog.sql.functions.identity import with_one_nan
 from streamlog.sql.functions.moving_frames import frame_results
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
-from streamlog.sql.functions.types import BIGINT, DOUBLE, UNKNOWN, SqlType, common, type_of_value
+from streamlog.sql.functions.types import (
+    ANY,
+    BIGINT,
+    DOUBLE,
+    INTEGER,
+    TEMPORAL,
+    UNKNOWN,
+    SqlType,
+    common,
+    type_of_value,
+)
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import col
 from streamlog.values.numbers import EXACT
@@ -50,9 +61,13 @@ class WindowPartition(msgspec.Struct):
 def _shifted(sign: int) -> Callable[[WindowPartition], list[Any]]:
     def shift(part: WindowPartition) -> list[Any]:
         values, count = part.arguments[0], len(part)
-        by = sign * _integer(part.arguments[1][0]) if len(part.arguments) > 1 else sign
+        offsets = part.arguments[1] if len(part.arguments) > 1 else [1] * count
         others = part.arguments[2] if len(part.arguments) > 2 else [None] * count
-        return [values[row + by] if 0 <= row + by < count else others[row] for row in range(count)]
+        sources = [None if by is None else row + sign * _integer(by) for row, by in enumerate(offsets)]
+        return [
+            None if source is None else values[source] if 0 <= source < count else other
+            for source, other in zip(sources, others, strict=True)
+        ]
 
     return shift
 
@@ -64,13 +79,20 @@ def _integer(value: SqlValue) -> int:
     return value
 
 
+def _constant(column: Column) -> SqlValue:
+    """Return the value that an argument has in all rows of a partition, or raise `ValueError`."""
+    if column.count(column[0]) < len(column):
+        raise ValueError("this argument must be the same for all rows of a partition")
+    return column[0]
+
+
 def _dense_rank(part: WindowPartition) -> list[int]:
     places = {first: number for number, first in enumerate(dict.fromkeys(part.peers), 1)}
     return [places[first] for first in part.peers]
 
 
 def _ntile(part: WindowPartition) -> list[int]:
-    groups = _integer(part.arguments[0][0])
+    groups = _integer(_constant(part.arguments[0]))
     if groups < 1:
         raise ValueError(f"the number of groups must be at least 1, not {groups}")
     size, rest = divmod(len(part), groups)
@@ -117,6 +139,23 @@ def type_of(name: str, types: Sequence[SqlType]) -> SqlType | str:
     return about.returns if isinstance(about.returns, SqlType) else about.returns(types)
 
 
+def with_common_type(node: syntax.Over, type_of: Callable[[syntax.Expression], SqlType]) -> syntax.Over:
+    """Convert the value and the default of LAG or LEAD to one type, as if they were the branches of a CASE."""
+    if node.name not in ("LAG", "LEAD") or len(node.arguments) != 3:
+        return node
+    (value, offset, default), place = node.arguments, {"at": node.at, "width": node.width}
+    own, other = type_of(value), type_of(default)
+    if own == other or ANY in (own.name, other.name) or (own.is_number and other == INTEGER):
+        return node
+    if own.name in TEMPORAL and other.name == "STRING":
+        default = syntax.Cast(default, syntax.Type(own.name), at=node.at, width=node.width)
+    first, last = (
+        syntax.Case(None, ((syntax.Literal(is_value), value),), default, **place)
+        for is_value in (True, False)
+    )
+    return msgspec.structs.replace(node, arguments=(first, offset, last))
+
+
 def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], count: int) -> list[SqlValue]:
     """Evaluate a window function for each row.
 
@@ -133,6 +172,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], coun
         list(compute(argument)) for argument in node.arguments if not isinstance(argument, syntax.Star)
     ]
     order = [compute(item.expression) for item in node.order_by]
+    sort_keys = list(zip(*map(with_one_nan, order), strict=True))
     groups = keys_of([compute(expression) for expression in node.partition_by], count)
     rows_of: dict[Any, list[int]] = {}
     for row in ordered(order, node.order_by) if order else range(count):
@@ -141,7 +181,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], coun
     for rows in rows_of.values():
         peers = [0] * len(rows)
         for place in range(1, len(rows)) if order else ():
-            is_equal = all(column[rows[place]] == column[rows[place - 1]] for column in order)
+            is_equal = sort_keys[rows[place]] == sort_keys[rows[place - 1]]
             peers[place] = peers[place - 1] if is_equal else place
         part = WindowPartition([[column[row] for row in rows] for column in arguments], peers)
         if node.span is not None:
@@ -174,17 +214,18 @@ def frames_of(node: syntax.Over, part: WindowPartition) -> list[tuple[int, int]]
 def _ranges(
     span: tuple[float | None, float | None], is_descending: bool, part: WindowPartition, ends: dict[int, int]
 ) -> list[tuple[int, int]]:
-    """Return the frames of RANGE with offsets. An offset from NULL reaches only the other NULLs."""
-    values = [_position(value) for value in part.order if value is not None]
+    """Return the frames of RANGE with offsets. An offset from NULL or NaN reaches only its peers."""
+    has_position = [value is not None and value == value for value in part.order]
+    values = list(map(_position, compress(part.order, has_position)))
     if is_descending:
         values = [-value for value in values]
     is_exact = any(isinstance(value, Decimal) for value in values)
     low, high = (Decimal(str(bound)) if is_exact and bound is not None else bound for bound in span)
-    skipped = len(part) - len(values) if part.order[0] is None else 0
+    skipped = has_position.index(True) if values else 0
     frames = []
     for row, first in enumerate(part.peers):
         start, end = 0 if low is None else first, len(part) if high is None else ends[first]
-        if part.order[row] is not None:
+        if has_position[row]:
             value = values[row - skipped]
             start = start if low is None else skipped + bisect_left(values, value + low)
             end = end if high is None else skipped + bisect_right(values, value + high)
@@ -193,10 +234,12 @@ def _ranges(
 
 
 def _position(value: SqlValue) -> Any:
-    """Return a number unchanged, and a date or timestamp as milliseconds. NaN sorts last."""
+    """Return a number unchanged, and a date, time, timestamp or interval as milliseconds."""
+    if isinstance(value, time):
+        value = datetime.combine(EPOCH, value)
     if isinstance(value, (date, str)):
-        return (to_timestamp(value) - EPOCH) / timedelta(milliseconds=1)
-    return value if value == value else inf
+        value = to_timestamp(value) - EPOCH
+    return value / timedelta(milliseconds=1) if isinstance(value, timedelta) else value
 
 
 def _type_of_column(column: Column) -> SqlType:
@@ -216,13 +259,12 @@ def _of_frames(node: syntax.Over, part: WindowPartition) -> list[Any]:
         first, end = part.arguments[0], _ENDS[node.name]
         return [first[range(low, high)[end]] if low < high else None for low, high in frames]
     about = AGGREGATES[node.name] if part.arguments else COUNT_ROWS
-    columns, constants = part.arguments[: about.columns], part.arguments[about.columns :]
-    for constant in constants:
-        if not about.constant(constant[0]):
-            raise ValueError(f"expected {about.example}, not {constant[0]!r:.80}")
+    columns, given = part.arguments[: about.columns], list(map(_constant, part.arguments[about.columns :]))
+    for constant in given:
+        if not about.constant(constant):
+            raise ValueError(f"expected {about.example}, not {constant!r:.80}")
     if about.takes_numbers:
         columns = [numbers_only(column) for column in columns]
-    given = [constant[0] for constant in constants]
     about = about.for_call([_type_of_column(column) for column in columns], given)
     aggregate = about.make(col if columns else None, *given)
     values: list[Any] = columns[0] if columns else [1] * len(part)

@@ -57,13 +57,18 @@ def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlVa
     return operate
 
 
+def equal_doubles(left: SqlValue, right: SqlValue) -> bool:
+    """Compare two values of one type for equality. NaN equals NaN."""
+    return bool(left == right or (left != left and right != right))
+
+
 def _equal(left: SqlValue, right: SqlValue) -> bool:
     """Compare two values for equality.
 
     In undeclared columns, a string equals a number if both have the same serialized form.
     """
     if left == right or type(left) is type(right):
-        return bool(left == right)
+        return equal_doubles(left, right)
     text, other = (left, right) if isinstance(left, str) else (right, left)
     return (
         isinstance(text, str) and isinstance(other, _NUMBERS) and written_out([text]) == written_out([other])

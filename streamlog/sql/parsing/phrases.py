@@ -77,9 +77,7 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
             given = (*given, Literal(1))
         given = (*given, parser._expression())
     if parser._is("ORDER"):
-        message = (
-            "ORDER BY in a function call is not supported; sort the rows in a subquery, or use ARRAY_SORT"
-        )
+        message = "ORDER BY in a function call is not supported; use ARRAY_SORT, or in a pull query sort in a subquery"
         raise error_at(parser._text, parser._word.at, parser._word.width, message)
     parser._need(",", ")") if not parser._is(")") else parser._need(")")
     if name in TAKE_UNITS and isinstance(given[0], Name) and given[0].source is None:
@@ -179,10 +177,14 @@ def over_definition(parser: ExpressionParser, made: Over) -> Over:
     span: tuple[float | None, float | None] | None = None
     if kind := parser._take("ROWS", "RANGE"):
         is_both = parser._take("BETWEEN") is not None
-        rows = (_frame_bound(parser, kind, -1), 0)
+        low, high = _frame_bound(parser, kind, -1), 0
         if is_both:
             parser._need("AND")
-            rows = (rows[0], _frame_bound(parser, kind, 1))
+            high = _frame_bound(parser, kind, 1)
+        has_number = kind == "RANGE" and any(
+            bound and not isinstance(bound, timedelta) for bound in (low, high)
+        )
+        rows, made = (_as_number(low), _as_number(high)), replace(made, has_number=has_number)
         if kind == "RANGE" and rows != (None, None):  # A RANGE frame includes all peers of a row.
             rows, span = None, None if rows == (None, 0) else rows
         if span is not None and len(order_by) != 1:
@@ -204,13 +206,18 @@ def _frame_bound(parser: ExpressionParser, kind: str, side: int) -> Any:
     return -offset if parser._need("PRECEDING", "FOLLOWING") == "PRECEDING" else offset
 
 
-def _range_offset(parser: ExpressionParser) -> float:
-    """Parse a number, or an interval as milliseconds."""
+def _as_number(bound: Any) -> Any:
+    """Convert a frame bound that is an interval to milliseconds."""
+    if not isinstance(bound, timedelta):
+        return bound
+    return bound / _MS if bound % _MS else bound // _MS
+
+
+def _range_offset(parser: ExpressionParser) -> float | timedelta:
+    """Parse a number or an interval."""
     node = parser._expression(8)
     value = node.value if isinstance(node, Literal) else None
-    if isinstance(value, timedelta):
-        value = value / _MS if value % _MS else value // _MS
-    if isinstance(value, bool) or not isinstance(value, (int, float)) or value < 0:
+    if isinstance(value, bool) or not isinstance(value, (int, float, timedelta)) or _as_number(value) < 0:
         message = "the offset of RANGE must be a non-negative number, or an interval of at most weeks"
         raise error_at(parser._text, node.at, node.width, message)
     return value

@@ -26,6 +26,7 @@ from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
 from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, side_of, with_key_checks
 from streamlog.sql.persistent.common.join_keys import check_windowed_keys
 from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
+from streamlog.sql.persistent.common.subquery_order import check_subquery_order
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
@@ -152,6 +153,7 @@ class Planner:
         # Earlier releases stored queries that these checks reject, and those queries must still run.
         if isinstance(persistent, SimpleQuery):
             persistent.check_volatile_calls(is_stored=kind is not None)
+        check_subquery_order(text, query)
         if rules == STANDARD and (call := clock_in_condition(query)) is not None:
             raise error_at(text, call.at, call.width, never_expires(call))
         if rules != STANDARD and not keeps_standard:
@@ -255,6 +257,10 @@ class Planner:
                     check_windowed_keys(entry.query or "", query, self._is_windowed_stream)
             except SqlError:
                 note_outdated("a join matches records of different windows")
+            try:
+                check_subquery_order(entry.query or "", query)
+            except SqlError:
+                note_outdated("a function ignores the ORDER BY of its subquery")
             # The query may call functions that only other processes have.
             with suppress(SqlError, UnknownTopicOrPartitionError):
                 self.application(entry)

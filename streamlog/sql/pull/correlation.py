@@ -224,11 +224,20 @@ def _are_of_type(kinds: set[type], type: SqlType) -> bool:
     return all(actual_type(kind, type).name in (name, type.name) for kind in kinds)
 
 
+_WIDER: Final = {
+    "INTEGER": ("BIGINT", "DECIMAL", "DOUBLE"),
+    "BIGINT": ("DECIMAL", "DOUBLE"),
+    "DECIMAL": ("DOUBLE",),
+    "STRUCT": ("MAP",),
+}
+"""The other types whose columns can hold a value that looks like one of each type."""
+
+
 def literal_of(node: syntax.Subquery, value: SqlValue, declared: SqlType) -> syntax.Literal:
     """Return the value of an uncorrelated subquery. It keeps its type if the value alone would suggest another."""
-    known = None
-    if value is None or type(value) is int:
-        known = declared if value is None or declared.name in ("BIGINT", "DOUBLE") else type_of_value(value)
+    known = type_of_value(value)
+    if value is None or declared.name == known.name or declared.name in _WIDER.get(known.name, ()):
+        known = declared
     return syntax.Literal(value, type=known, at=node.at, width=node.width)
 
 

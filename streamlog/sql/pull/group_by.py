@@ -6,8 +6,9 @@ Windows and aggregates come from `streams`. All input is available from the star
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import compress
+from operator import itemgetter
 from types import NoneType
 from typing import Any, Final
 
@@ -58,6 +59,9 @@ def grouped(
     is_plain = len(plan.groups) == 1 and windows is None
     is_single = not plan.groups and windows is None
     folding = _Folding(plan.folds)
+    # Partial aggregates are merged in time order, so others must wait until the session of each row is known.
+    waits = isinstance(windows, session) and not all(fold.aggregate.commutes for fold in plan.folds)
+    waiting: list[tuple[list[Any], list[Column]]] = []
     try:
         for count, block in blocks:
             columns = [_argument(plan.rows, argument.fold, block, count) for argument in folding.arguments]
@@ -74,12 +78,20 @@ def grouped(
                     windows, plan.rows.compute(time, block, count), keys, columns
                 ):
                     check_cancelled()
-                    folding.add(len(some), some, values)
+                    if waits:
+                        waiting.append((some, values))
+                    else:
+                        folding.add(len(some), some, values)
+        if waiting and isinstance(windows, session):
+            sessions = _session_keys(windows, {key: None for some, _ in waiting for key in some})
+            for some, values in waiting:
+                check_cancelled()
+                folding.add(len(some), list(map(sessions.__getitem__, some)), values)
         keys, partials = folding.end()
     except TypeError as error:
         message = f"cannot aggregate values of different types: {error}. Use CAST to convert them to one type"
         raise error_at(plan.text, plan.query.at, plan.query.width, message) from error
-    if isinstance(windows, session):
+    if isinstance(windows, session) and not waits:
         keys, states = _sessions(windows, plan.folds, keys, partials)
     else:
         states = [
@@ -312,6 +324,17 @@ def _in_windows(
         shares, _, _ = share_out(list(times[first : first + step]), part, -1, windows)
         for start_ms, _, (some, *rest) in shares:
             yield [(start_ms, start_ms + windows.size_ms, *key) for key in some], rest
+
+
+def _session_keys(windows: session, keys: Collection[Any]) -> dict[Any, Any]:
+    """Map the keys that `_in_windows` gives single timestamps to those of their sessions."""
+    found, _ = _sessions(windows, (), list(keys), [[1] * len(keys)])
+    starts = {(start, *group): (start, end, *group) for start, end, *group in found}
+    current: dict[Any, Any] = {}
+    sessions = {}
+    for key in sorted(keys, key=itemgetter(0)):
+        sessions[key] = current[key[2:]] = starts.get(key[1:]) or current[key[2:]]
+    return sessions
 
 
 def _sessions(

@@ -99,18 +99,7 @@ class JoinedRows:
 
     @property
     def shown(self) -> Sequence[str]:
-        """The columns that `*` expands to. A USING column comes from the side that is never missing."""
-        hidden = set()
-        for number, join in enumerate(self._joins, 1):
-            side = number - 1 if join.kind == "RIGHT" else number
-            for name in join.using if join.kind != "FULL" else ():
-                own = self._sides[side].table.columns
-                spellings = (
-                    [name] if name in own else [other for other in own if other.upper() == name.upper()]
-                )
-                hidden |= {f"{side}.{spelling}" for spelling in spellings}
-        names = [f"{number}.{name}" for number, side in enumerate(self._sides) for name in side.table.shown]
-        return [name for name in names if name not in hidden]
+        return [f"{number}.{name}" for number, side in enumerate(self._sides) for name in side.table.shown]
 
     def _names_up_to(self, last: int) -> dict[str, Named]:
         return {name: named for name, named in self.named.items() if _number_of(name) <= last}

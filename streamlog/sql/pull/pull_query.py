@@ -29,7 +29,7 @@ from streamlog.sql.columns.plan import (
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.sort import GroupKeys, ordered
-from streamlog.sql.columns.window_functions import over
+from streamlog.sql.columns.window_functions import over, with_common_type
 from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
@@ -173,7 +173,7 @@ class PullQuery:
         """Replace a window function call with a reference to the column that will hold its results."""
         if not isinstance(node, syntax.Over):
             return None
-        self._overs.append(node)
+        self._overs.append(with_common_type(node, lambda part: self._plan.results.check(part).type))
         return syntax.Name(f"over {len(self._overs) - 1}", at=node.at, width=node.width)
 
     def bind(self, parameters: Parameters) -> None:

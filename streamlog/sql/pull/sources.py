@@ -32,7 +32,7 @@ from streamlog.sql.columns.scan import Scan
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.columns.window_tables import WindowTable
 from streamlog.sql.functions.aggregates import AGGREGATES
-from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
+from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of, shape, with_case
@@ -40,7 +40,7 @@ from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_o
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
-from streamlog.sql.pull.subqueries import SingleRow, Subquery
+from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
 from streamlog.sql.typedefs import Block, Fingerprint, Parameters
 
 if TYPE_CHECKING:
@@ -85,6 +85,20 @@ def _depends_on_order(query: syntax.Query) -> bool:
     )
 
 
+def _can_vary(node: syntax.Node) -> bool:
+    """Return whether a node calls RANDOM, UUID or a user-defined function."""
+    return (
+        isinstance(node, syntax.Call)
+        and node.name not in AGGREGATES
+        and built_in_name(node.name) in (None, "RANDOM", "UUID")
+    )
+
+
+def _definition(source: syntax.TableReference) -> tuple[str, int]:
+    """Identify the WITH query that a source names, by its name and its position in the text."""
+    return source.name.upper(), -1 if source.query is None else source.query.at
+
+
 class _NoRows:
     """An empty table with the columns of another. The `untyped` ones can have any type."""
 
@@ -115,6 +129,7 @@ class _Statement:
         self._new_fields: list[NewFields] = []
         self._outer: list[ExpressionEvaluator] = []
         """The columns of the queries in whose expressions the current subquery is, innermost last."""
+        self._shared: dict[tuple[str, int], SharedRows] = {}
         self._now: dict[str, Any] = {}
         self._is_dry_run = False
         """Whether the statement is only being checked, with the types of sampled columns unknown."""
@@ -122,7 +137,7 @@ class _Statement:
     def validated(self) -> PullQuery:
         """Plan the statement, inferring columns from more records if that can make it valid."""
         while True:
-            self._new_fields = []
+            self._new_fields, self._shared = [], {}
             try:
                 return self._planned(self._query)
             except SqlError:
@@ -146,7 +161,7 @@ class _Statement:
 
     def _infer_more(self) -> bool:
         """Read the records that could make the statement valid, and return whether to plan again."""
-        self._is_dry_run = True
+        self._is_dry_run, self._shared = True, {}
         try:
             self._planned(self._query)
         except SqlError as remaining:
@@ -227,7 +242,11 @@ class _Statement:
     def _table(self, source: syntax.TableReference) -> tuple[QueryInput, bool]:
         """Return the rows of a source, and whether it is a table with one row per key."""
         if source.query is not None:
-            return self._subquery(source.query, source.united), False
+            if not self._must_share(source):
+                return self._subquery(source.query, source.united), False
+            if _definition(source) not in self._shared:
+                self._shared[_definition(source)] = SharedRows(self._subquery(source.query, source.united))
+            return self._shared[_definition(source)], False
         if not source.name:
             return SingleRow(), False
         key, context = (source.name, source.is_topic), self._context
@@ -251,6 +270,13 @@ class _Statement:
             return _NoRows(table, table.inferred_fields), is_table
         self._new_fields.append(NewFields(table, self._query))
         return Scan(table, self._new_fields[-1]), is_table
+
+    def _must_share(self, source: syntax.TableReference) -> bool:
+        """Return whether a source names a WITH query that is used again, and could then have other rows."""
+        if not source.name or not any(map(_can_vary, parts_of(source))):
+            return False
+        sources = (part for part in parts_of(self._query) if isinstance(part, syntax.TableReference))
+        return list(map(_definition, sources)).count(_definition(source)) > 1
 
     def _subquery(self, query: syntax.Query, united: Sequence[tuple[str, syntax.Query]]) -> Subquery:
         first = self._planned(query)

@@ -7,7 +7,7 @@ set operations compare whole rows, and hold the distinct ones. The first operand
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from functools import reduce
+from functools import cached_property, reduce
 from itertools import chain
 from typing import Final
 
@@ -83,6 +83,22 @@ class Subquery:
                     for column, (type, to) in zip(columns, pairs, strict=True)
                 ],
             )
+
+
+class SharedRows:
+    """The rows of a WITH query that is computed once for all references to it."""
+
+    named = None
+
+    def __init__(self, rows: Subquery) -> None:
+        self._rows, self.shown, self.columns = rows, rows.shown, rows.columns
+
+    @cached_property
+    def _blocks(self) -> list[tuple[int, Block]]:
+        return list(self._rows.blocks(self.shown))
+
+    def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
+        return ((count, {name: list(block[name]) for name in names}) for count, block in self._blocks)
 
 
 def _distinct(chunks: Iterable[Chunk], width: int) -> Chunk:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.plan import Plan, QueryInput
+from streamlog.sql.columns.plan import Plan, QueryInput, ResultColumn
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import quoted
 
@@ -19,12 +19,7 @@ def expansions_of(plan: Plan, table: QueryInput) -> Expansions:
     for item in query.select:
         expression = item.expression
         if isinstance(expression, syntax.Star) and item.at != query.at:  # The parser adds one around a UNION.
-            wanted = expression.source
-            names = [
-                f"{quoted(str(source))}.{quoted(name)}" if query.joins else quoted(name)
-                for source, name in map(plan.rows.named.__getitem__, table.shown)
-                if wanted is None or wanted.upper() == str(source).upper()
-            ]
+            names = [_reference(column, bool(query.joins)) for column in plan.expanded(expression, table)]
             found[item.at, text.index("*", item.at) + 1] = ", ".join(names)
         elif isinstance(expression, syntax.Field) and expression.name == "*":
             if any(isinstance(part, syntax.Parameter) for part in parts_of(expression)):
@@ -33,6 +28,14 @@ def expansions_of(plan: Plan, table: QueryInput) -> Expansions:
             names = [f"{text[item.at : expression.at]}->{quoted(name)}" for name, _ in fields]
             found[item.at, text.index("*", expression.at) + 1] = ", ".join(names)
     return found
+
+
+def _reference(column: ResultColumn, has_joins: bool) -> str:
+    """Return the name of a column. One that USING merges from two sources belongs to neither."""
+    is_own = isinstance(column.expression, syntax.Name) and column.expression.source == column.source
+    return (
+        f"{quoted(str(column.source))}.{quoted(column.name)}" if has_joins and is_own else quoted(column.name)
+    )
 
 
 def expanded(text: str, expansions: Mapping[tuple[int, int], str]) -> str:

@@ -6,13 +6,13 @@ evaluates one because time has passed.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from typing import Final
+from collections.abc import Collection, Iterable, Mapping
+from typing import Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.parsing.tree_transforms import columns_in, name_of, own_parts_of, parts_of
 
 COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=")
 CLOCKS: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE")
@@ -43,20 +43,65 @@ def check_repeatable(
 
 
 def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
-    """Return the first call that reads the clock in a WHERE, HAVING or ON clause, or in any comparison."""
-    conditions = [
-        condition
-        for query in parts_of(statement)
-        if isinstance(query, syntax.Query)
-        for condition in (query.where, query.having, *(join.on for join in query.joins))
-    ]
-    conditions += [
-        part
-        for part in parts_of(statement)
-        if isinstance(part, syntax.Between)
-        or (isinstance(part, syntax.Binary) and part.operator in COMPARISONS)
-    ]
-    return volatile_call(*filter(None, conditions), among=CLOCKS)
+    """Return the first call that reads the clock for a condition, a comparison or a group, also through a column."""
+    for query in parts_of(statement):
+        if not isinstance(query, syntax.Query):
+            continue
+        inputs, results = _clock_inputs(query), _clock_results(query)
+        tests = [query.where, *(join.on for join in query.joins), *filter(_is_test, own_parts_of(query))]
+        groups = [query.having, *(_selected_at(query, group) for group in query.group_by)]
+        for expressions, columns in ((tests, inputs), (groups, results | inputs)):
+            for expression in filter(None, expressions):
+                if (call := _clock_in(expression, columns)) is not None:
+                    return call
+    return None
+
+
+def _is_test(node: syntax.Node) -> bool:
+    if isinstance(node, syntax.Binary):
+        return node.operator in COMPARISONS
+    has_subject = isinstance(node, syntax.Case) and node.subject is not None
+    return has_subject or isinstance(node, (syntax.Between, syntax.In, syntax.IsDistinct, syntax.Like))
+
+
+def _selected_at(query: syntax.Query, group: syntax.Expression) -> syntax.Expression:
+    """Return the expression that a position in GROUP BY refers to, or any other group unchanged."""
+    position = group.value if isinstance(group, syntax.Literal) else None
+    return (
+        query.select[position - 1].expression
+        if type(position) is int and 0 < position <= len(query.select)
+        else group
+    )
+
+
+def _clock_in(expression: Any, columns: Mapping[str, syntax.Call]) -> syntax.Call | None:
+    """Return the call that reads the clock in an expression, or for one of the given columns that it uses."""
+    used = (columns[name.name.upper()] for name in columns_in(expression) if name.name.upper() in columns)
+    return volatile_call(expression, among=CLOCKS) or next(used, None)
+
+
+def _clock_inputs(query: syntax.Query) -> dict[str, syntax.Call]:
+    """Return the columns of a query's sources that depend on the clock, by name in upper case."""
+    found: dict[str, syntax.Call] = {}
+    for source in (query.source, *(join.source for join in query.joins)):
+        for branch in () if source.query is None else (source.query, *(other for _, other in source.united)):
+            found |= _clock_results(branch, source.query)
+    return found
+
+
+def _clock_results(query: syntax.Query, first: syntax.Query | None = None) -> dict[str, syntax.Call]:
+    """Return the same for its result, whose columns the `first` query of a UNION names.
+
+    A column from PROCTIME() is meant to be the time of arrival, and is left out.
+    """
+    inputs, found = _clock_inputs(query), dict[str, syntax.Call]()
+    naming = first.select if first is not None and len(first.select) == len(query.select) else query.select
+    for number, (item, named) in enumerate(zip(query.select, naming, strict=True), 1):
+        if isinstance(item.expression, syntax.Star):
+            found |= inputs
+        elif (call := _clock_in(item.expression, inputs)) is not None and call.name != "PROCTIME":
+            found[(named.alias or name_of(named.expression, number)).upper()] = call
+    return found
 
 
 def never_expires(call: syntax.Call) -> str:

@@ -10,7 +10,7 @@ from typing import Any
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
-from streamlog.sql.columns.window_functions import FUNCTIONS, WindowPartition, frames_of
+from streamlog.sql.columns.window_functions import FUNCTIONS, WindowPartition, frames_of, with_common_type
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.accumulators import (
     Correlation,
@@ -45,7 +45,7 @@ class OverFunction:
     """
 
     def __init__(self, step: StepContext, shape: RowSchema, call: syntax.Over) -> None:
-        self._call = call
+        self._call = call = with_common_type(call, lambda part: step.expressions(shape).check(part).type)
         given = [argument for argument in call.arguments if not isinstance(argument, syntax.Star)]
         self._computes = [step.rows(shape).compute(argument) for argument in given]
         self.reach: tuple[int | None, int | None] = None, None

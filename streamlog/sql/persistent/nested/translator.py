@@ -281,9 +281,6 @@ class QueryTranslator:
             if source.as_of is not None:
                 self._check_as_of(source.as_of, scope, relation, tables[1])
             relation = Join(clause, (relation, own), dict(table.columns), clause, conditions, tables)
-            hidden = aliases[number - (clause.kind == "RIGHT")]
-            using = {f"{hidden}.{name}".upper() for name in clause.using if clause.kind != "FULL"}
-            table.shown = [column for column in table.shown if column.upper() not in using]
         return relation, table
 
     def _on(
