@@ -48,6 +48,11 @@ def test_session_aggregates_follow_offsets(cluster):
         (4500, 4500, 6, 6, [6], 1),
         (8000, 9000, 4, 5, [4, 5], 2),
     ]
+    sessions = "TABLE(SESSION(TABLE visits PARTITION BY g, DESCRIPTOR(rowtime), INTERVAL 1 SECOND))"
+    query = (
+        f"SELECT COLLECT_LIST(v) FROM {sessions} GROUP BY g, window_start, window_end ORDER BY window_start"
+    )
+    assert rows(cluster, query) == [([1, 2, 3],), ([6],), ([4, 5],)]
 
 
 def test_arguments_of_window_functions_are_not_taken_from_the_first_row(cluster):

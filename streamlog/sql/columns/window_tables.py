@@ -125,14 +125,14 @@ class WindowTable:
         keys = keys_of(
             [self._rows.compute(expression, whole, total) for expression in self._window.partition_by], total
         )
-        rows = sorted((row for row in range(total) if times[row] is not None), key=times.__getitem__)
+        rows = [row for row in range(total) if times[row] is not None]
         latest: dict[Any, list[int]] = {}
-        sessions = []
+        sessions = {}
         """The first and last time of each row's session. The rows of a session share the list."""
-        for row in rows:
+        for row in sorted(rows, key=times.__getitem__):
             session = latest.get(keys[row])
             if session is None or times[row] - session[1] > self._window.size_ms:
                 session = latest[keys[row]] = [times[row], times[row]]
             session[1] = times[row]
-            sessions.append(session)
-        yield whole, rows, [first for first, _ in sessions], [last for _, last in sessions]
+            sessions[row] = session
+        yield whole, rows, [sessions[row][0] for row in rows], [sessions[row][1] for row in rows]

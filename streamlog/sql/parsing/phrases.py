@@ -77,7 +77,10 @@ def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
             given = (*given, Literal(1))
         given = (*given, parser._expression())
     if parser._is("ORDER"):
-        message = "ORDER BY in a function call is not supported; use ARRAY_SORT, or in a pull query sort in a subquery"
+        message = (
+            "ORDER BY in a function call is not supported; use ARRAY_SORT, or sort the rows in a subquery of a "
+            "pull query"
+        )
         raise error_at(parser._text, parser._word.at, parser._word.width, message)
     parser._need(",", ")") if not parser._is(")") else parser._need(")")
     if name in TAKE_UNITS and isinstance(given[0], Name) and given[0].source is None:

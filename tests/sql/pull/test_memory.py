@@ -59,7 +59,7 @@ class Tracked:
         ),
         ("SELECT n, t IS NULL FROM p ORDER BY n DESC, ms LIMIT 1", [(19_999, False)]),
         ("SELECT MAX(a), COUNT(t) FROM (SELECT n + 1 AS a, t FROM p)", [(20_000, 20_000)]),
-        ("SELECT COUNT(t) FROM (SELECT * FROM p UNION ALL SELECT * FROM p)", [(40_000,)]),
+        ("SELECT COUNT(t) FROM (SELECT t FROM p UNION ALL SELECT tracked_value(n) FROM pings)", [(40_000,)]),
         ("SELECT MAX(n), COUNT(t) FROM hosts h JOIN p ON h.host = p.host WHERE rack = 0", [(19_998, 10_000)]),
         ("SELECT MAX(n), COUNT(t) FROM p JOIN hosts h ON h.host = p.host WHERE rack = 0", [(19_998, 10_000)]),
     ],

@@ -187,7 +187,7 @@ def test_star_expands_to_the_columns_of_all_sources(cluster):
         ("SELECT PERCENTILE(cents, 9) OVER () FROM orders", "expected a fraction from 0 to 1"),
         ("SELECT ARG_MIN(id) OVER (ORDER BY id) FROM orders", "ARG_MIN takes 2 arguments"),
         ("SELECT NTILE(0) OVER (ORDER BY id) FROM orders", "must be at least 1"),
-        ("SELECT LAG(id, NULL) OVER (ORDER BY id) FROM orders", "expected an integer"),
+        ("SELECT LAG(id, 1.5) OVER (ORDER BY id) FROM orders", "expected an integer"),
         (f"SELECT {'1' * 5_000}", "5,000 characters"),
         (
             "SELECT PERCENTILE(cents, 95) FROM orders",
