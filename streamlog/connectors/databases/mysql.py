@@ -99,6 +99,10 @@ class Session:
     def __init__(self, driver: str) -> None:
         self._is_pymysql = driver == "pymysql"
         self._offset = timedelta()
+        self.server_minutes = 0
+        """The server's UTC offset at the start of the latest transaction."""
+        self.fixed_minutes: int | None = None
+        """The offset to use instead of the server's."""
 
     def configure(self, connection: Any, _: object) -> None:
         """Reject invalid values instead of truncating them, store a key of 0 as 0, and limit statements."""
@@ -118,17 +122,17 @@ class Session:
         connection.decoders = {**connection.decoders, _TIMESTAMP: self._utc, _TIME: str, _JSON: msgspec.Raw}
 
     def follow_time_zone(self, connection: Any) -> None:
-        """Adopt the server's current offset at the start of a transaction. Other drivers stay in UTC."""
+        """Set the offset at the start of a transaction. Other drivers than PyMySQL stay in UTC."""
         if not self._is_pymysql:
             return
         current, wanted = connection.exec_driver_sql(
             "SELECT TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), NOW()), "
             "TIMESTAMPDIFF(MINUTE, UTC_TIMESTAMP(), CONVERT_TZ(UTC_TIMESTAMP(), '+00:00', @streamlog_zone))"
         ).one()
-        minutes = wanted if wanted in _OFFSET_MINUTES else 0
+        self.server_minutes = wanted if wanted in _OFFSET_MINUTES else 0
+        minutes = self.server_minutes if self.fixed_minutes is None else self.fixed_minutes
         if minutes != current:
-            hours, rest = divmod(abs(minutes), 60)
-            connection.exec_driver_sql(f"SET time_zone = '{'-' if minutes < 0 else '+'}{hours:02}:{rest:02}'")
+            connection.exec_driver_sql(f"SET time_zone = '{zone_name(minutes)}'")
         self._offset = timedelta(minutes=minutes)
 
     def local(self, value: Any) -> Any:
@@ -142,6 +146,12 @@ class Session:
             return (timestamp_of(value) - self._offset).replace(tzinfo=timezone.utc)
         except ValueError:  # the zero date
             return value
+
+
+def zone_name(minutes: int) -> str:
+    """Format a UTC offset, such as `-03:30`."""
+    hours, rest = divmod(abs(minutes), 60)
+    return f"{'-' if minutes < 0 else '+'}{hours:02}:{rest:02}"
 
 
 def timestamp_type(sa: Any, session: Session) -> Any:

@@ -10,6 +10,9 @@ detected either, unless the column increases with every change.
 Several rows may have the same value, and more may be added with it later. The position therefore also holds a
 digest of each copied row whose value equals `after`; see `seen_rows.py`. Only the database compares values,
 because its collation may differ from Python's. No transaction stays open while a batch is delivered.
+
+On MySQL, an expression may depend on the session's time zone, so a position in computed rows is valid only at the
+UTC offset at which they were read. It stores that offset; a position without one was read in UTC.
 """
 
 from __future__ import annotations
@@ -18,11 +21,12 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from tempfile import SpooledTemporaryFile
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
 from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
 from streamlog.connectors.databases.seen_rows import SeenRows
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
@@ -37,9 +41,18 @@ EQUAL_ROWS_MAX: Final = 1_000_000
 """The maximum number of rows with the same value, which bounds the size of the position."""
 SPOOL_BYTES_MAX: Final = 16 * 1024 * 1024
 ID: Final = "id"
+UTC_OFFSET: Final = "utc_offset_minutes"
 
 _Row = tuple[bytes | None, bytes]
 """A record's key and value."""
+
+
+class _Surroundings(NamedTuple):
+    """A digest of the rows at a position, and the numbers of rows before and after it."""
+
+    digest: int
+    lower: int
+    higher: int
 
 
 def query(
@@ -86,6 +99,7 @@ class QuerySource:
         try:
             reader = _Reader(self._database, self._select, self._column, self._key, position or {})
             while True:
+                reader.follow_time_zone()
                 end = reader.end()
                 if end is not None:
                     pause.wait(self._settle_ms)
@@ -118,6 +132,9 @@ class _Reader:
         self._is_unique = column.lower() == ID
         self._is_statement = not is_table_name(select)
         """Whether the rows come from a statement, whose expressions may differ each time they are read."""
+        is_computed = self._is_statement
+        self._rejected_minutes: int | None = None
+        """The server's UTC offset, if it is known to change the meaning of the position."""
         with database.transaction() as connection:
             if not self._is_statement:
                 table = resolve(database, connection, select, NameSource.OPTION)
@@ -126,17 +143,69 @@ class _Reader:
                 if inspector.has_table(table.name, table.schema):
                     keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
                     self._is_unique = keys == [column] if keys else self._is_unique
+                    is_computed = database.dialect == "mysql" and (
+                        table.name in inspector.get_view_names(table.schema)
+                        or any("computed" in one for one in inspector.get_columns(table.name, table.schema))
+                    )
             else:  # the statement may end in a comment
                 self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))
             if connection.scalar(self._query(sa.literal_column("1"), self._column.is_(None)).limit(1)):
                 _warn("rows whose %r is NULL are not copied", column)
+        if is_computed and database.dialect == "mysql":
+            database.session.fixed_minutes = position.get(UTC_OFFSET, 0)
 
     def position(self) -> dict[str, Any]:
         """Return the position after the last batch."""
         if self._after is None:
             return {}
         needs_digests = len(self._seen) > 1 or not self._is_unique
-        return {"after": self._after, **(self._seen.fields() if needs_digests else {})}
+        minutes = self._database.session.fixed_minutes
+        return {
+            "after": self._after,
+            **({UTC_OFFSET: minutes} if minutes else {}),
+            **(self._seen.fields() if needs_digests else {}),
+        }
+
+    def follow_time_zone(self) -> None:
+        """Adopt the UTC offset of a MySQL server, unless the position would then select other rows."""
+        session = self._database.session
+        stored, wanted = session.fixed_minutes, session.server_minutes
+        if stored is None or wanted in (stored, self._rejected_minutes):
+            return
+        if self._after is not None:
+            with self._database.transaction() as connection:
+                old = self._surroundings(connection, stored)
+                new = old and self._surroundings(connection, wanted)
+            if old is None:  # the rows have changed, so compare those at the next position
+                return
+            # A comparison with NOW() may change the number of rows on one side.
+            if (
+                new is None
+                or new.digest != old.digest
+                or (new.lower != old.lower and new.higher != old.higher)
+            ):
+                self._rejected_minutes = wanted
+                _warn(
+                    "the rows depend on the time zone, so the source keeps the UTC offset of its position, %s, "
+                    "although the server's is %s. This also applies to NOW()",
+                    *(zone_name(stored), zone_name(wanted)),
+                )
+                return
+        session.fixed_minutes = wanted
+
+    def _surroundings(self, connection: Any, minutes: int) -> _Surroundings | None:
+        """Describe the position at a UTC offset, or return `None` if no row has its value."""
+        session, count, value = self._database.session, self._sa.func.count(), self._literal(self._after)
+        previous, session.fixed_minutes = session.fixed_minutes, minutes
+        try:
+            session.follow_time_zone(connection)
+        finally:
+            session.fixed_minutes = previous
+        hashes = [hash(row) for page in self._pages(connection, self._after) for row in page]
+        if not hashes:
+            return None
+        sides = (self._column < value, self._column > value)
+        return _Surroundings(sum(hashes), *(connection.scalar(self._query(count, side)) for side in sides))
 
     def end(self) -> Any:
         """Return the column's maximum value, or `None` if no value is greater than the position."""
@@ -192,13 +261,9 @@ class _Reader:
         with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
             count, sizes = 0, []
             with self._database.transaction() as connection:
-                rows = self._query(self._sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
-                with connection.execute(rows, execution_options={"yield_per": ROWS_MAX}) as result:
-                    for page in result.partitions():
-                        count += len(page)
-                        sizes.append(
-                            spool.write(msgspec.msgpack.encode(self._encoded(list(result.keys()), page)))
-                        )
+                for page in self._pages(connection, value):
+                    count += len(page)
+                    sizes.append(spool.write(msgspec.msgpack.encode(page)))
             if count > EQUAL_ROWS_MAX:
                 raise ConnectorError(
                     f"more than {EQUAL_ROWS_MAX:,} rows have the value {value!r} in column {self._name!r}; "
@@ -207,6 +272,12 @@ class _Reader:
             self._count = count
             spool.seek(0)
             yield (msgspec.msgpack.decode(spool.read(size), type=list[_Row]) for size in sizes)
+
+    def _pages(self, connection: Any, value: Any) -> Iterator[list[_Row]]:
+        rows = self._query(self._sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
+        with connection.execute(rows, execution_options={"yield_per": ROWS_MAX}) as result:
+            for page in result.partitions():
+                yield self._encoded(list(result.keys()), page)
 
     def _unseen(self, pages: Iterator[list[_Row]], rows: list[_Row]) -> Iterator[list[Record]]:
         """Yield `rows` together with the rows in `pages` that have not been copied, and mark those as seen."""

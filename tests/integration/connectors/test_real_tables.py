@@ -214,6 +214,78 @@ def test_position_in_utc_resumes_in_any_time_zone(url: str, zone: str) -> None:
     assert ([record.key for record in records], position["after"]) == ([b"3"], "2026-01-02 03:00:00+00:00")
 
 
+def polled(source) -> tuple[list[int], dict]:
+    """Return the `id` of each row until a query source is idle, and its position."""
+    ids = []
+    while (batch := next(source))[0]:
+        ids += [json.loads(record.value)["id"] for record in batch[0]]
+    return ids, batch[1]
+
+
+@only_mariadb
+@pytest.mark.parametrize("zone", ["-03:00", "+05:00"])
+@pytest.mark.parametrize(
+    "select",
+    [
+        "SELECT id, CAST(at AS DATETIME) AS c FROM t",
+        "SELECT id, DATE(at) AS c FROM t",
+        "SELECT id, UNIX_TIMESTAMP(local) AS c FROM t",
+        "SELECT id, local AS c, HOUR(at) FROM t",
+        "v",
+        "t",
+    ],
+)
+def test_position_in_computed_rows_survives_a_change_of_the_offset(url: str, zone: str, select: str) -> None:
+    """A position that is stored in UTC has no offset, like those of the releases that always used UTC."""
+
+    def insert(*hours: int) -> None:
+        values = ", ".join(
+            f"({hour}, '2026-01-02 {hour}:00:00', '2026-01-02 {hour}:00:00')" for hour in hours
+        )
+        run(url, f"INSERT INTO t (id, at, local) VALUES {values}")
+
+    run(
+        url,
+        "CREATE TABLE t (id INT, at TIMESTAMP NULL, local DATETIME, c DATETIME AS (at + INTERVAL 0 DAY))",
+        "CREATE VIEW v AS SELECT id, GREATEST(at, '2020-01-01' + INTERVAL 0 SECOND) AS c FROM t",
+    )
+    insert(*range(10))
+    query = connectors.query(url, select, column="c", settle_ms=0)
+    with global_setting(url, "time_zone", "+00:00"), closing(query(None)) as source:
+        ids, position = polled(source)
+    assert (sorted(ids), position.keys()) == ([*range(10)], {"after", "seen 0"})
+    for hours, server_zone in (([10, 11], zone), ([12], "+01:00")):
+        insert(*hours)
+        with global_setting(url, "time_zone", server_zone), closing(query(position)) as source:
+            ids, position = polled(source)
+        assert sorted(ids) == hours
+
+
+@only_mariadb
+def test_position_keeps_the_offset_at_which_it_was_stored(url: str, caplog) -> None:
+    run(url, "CREATE TABLE t (id INT, at TIMESTAMP NULL)", "INSERT INTO t VALUES (1, '2026-01-02 01:00:00')")
+    query = connectors.query(url, "SELECT id, CAST(at AS DATETIME) AS c FROM t", column="c", settle_ms=0)
+    with closing(query(None)) as source:
+        _, position = polled(source)
+    run(url, "DELETE FROM t", "INSERT INTO t VALUES (2, '2026-01-02 01:30:00')")
+    with global_setting(url, "time_zone", "+04:00"), closing(query(position)) as source:
+        assert polled(source)[0] == [2]
+    assert caplog.text.count("keeps the UTC offset of its position, +05:00") == 1
+
+
+@only_mariadb
+def test_position_that_is_the_same_at_any_offset_adopts_that_of_the_server(url: str, caplog) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT, c DATETIME)",
+        "INSERT INTO t VALUES (1, '2020-01-02'), (2, UTC_TIMESTAMP() + INTERVAL 4 HOUR)",
+    )
+    query = connectors.query(url, "SELECT * FROM t WHERE c < NOW()", column="c", settle_ms=0)
+    with closing(query({"after": "2020-01-02 00:00:00"})) as source:
+        assert polled(source)[0] == [2]
+    assert not caplog.text
+
+
 @only_mariadb
 def test_modify_changes_only_the_type(cluster, url: str) -> None:
     run(
