@@ -118,7 +118,16 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return _time if dialect == "sqlite" else partial(_time_text, bool(kind.timezone))
     if dialect == "sqlite":
         return _sqlite_untyped
+    if type(kind).__name__ == "BIT":  # a cast would pad or truncate it
+        return partial(_matching, f"[01]{{{'0,' if kind.varying else ''}{kind.length or ''}}}")
+    if type(kind).__name__ == "CIDR":  # 5 would be 5.0.0.0/8
+        return partial(_matching, ".*")
     return _date_range if re.fullmatch(r"(DATE|TS|TSTZ)(MULTI)?RANGE", type(kind).__name__) else _scalar
+
+
+def key_converter(convert: Converter) -> Converter:
+    """Adapt a converter to a key column. A type that the database parses compares with strings, not numbers."""
+    return (lambda value: _text(convert(value))) if convert in (_scalar, _date_range) else convert
 
 
 def _mysql_converter(kind: Any) -> Converter | None:
@@ -155,6 +164,12 @@ def _mysql_time(value: Any) -> str:
     if isinstance(value, str) and value.isdigit() and len(value) < 6:  # 1030 is 00:10:30 only to MySQL
         raise ValueError
     return _time_text(False, value)
+
+
+def _matching(pattern: str, value: Any) -> str:
+    if not isinstance(value, str) or not re.fullmatch(pattern, value):
+        raise ValueError
+    return value
 
 
 def _uuid(value: Any) -> str:

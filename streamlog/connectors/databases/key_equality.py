@@ -41,7 +41,9 @@ class KeyEquality:
         self, database: Database, connection: Any, table: Any, keys: Mapping[str, str | None]
     ) -> None:
         """Read the types of the key columns. On SQLite, `keys` has the collation of each one in its index."""
-        self._keys = list(keys)
+        self._sa, self._table, self._keys = database.sa, table, keys
+        self.casts: dict[str, Any] = {}
+        """The type for each PostgreSQL column that cannot be compared with an untyped parameter."""
         self._weighers: dict[str, _Weigh] = {}
         for name, collation in keys.items():
             column = table.columns[name]
@@ -52,8 +54,23 @@ class KeyEquality:
                 weigh = _mysql_weigher(database, connection, column)
             else:
                 weigh = _postgresql_weigher(database, connection, column)
+                if (kind := _postgresql_cast(database, connection, column)) is not None:
+                    self.casts[name] = kind
             if weigh is not None:
                 self._weighers[name] = weigh
+
+    def matches(self, key: Fields) -> list[Any]:
+        """Return the conditions that select the row with this key, with parameters named `streamlog_key_N`."""
+        sa, conditions = self._sa, []
+        for index, (name, collation) in enumerate(self._keys.items()):
+            column = self._table.columns[name]
+            if column.type is not without_domains(column.type):  # SQLAlchemy has no operators for a domain
+                column = sa.type_coerce(column, sa.types.NullType())
+            value = sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
+            if name in self.casts:
+                column, value = (one.op("::")(self.casts[name]).self_group() for one in (column, value))
+            conditions.append((sa.collate(column, collation) if collation else column) == value)
+        return conditions
 
     def keys_of(self, rows: list[Fields]) -> list[object | None]:
         """Return a hashable key for each row, or `None` if a part of it is missing.
@@ -100,6 +117,22 @@ def postgresql_type(database: Database, connection: Any, column: Any) -> tuple[s
     names = {"table": database.qualified(column.table), "name": column.name}
     kind, collation, is_deterministic = connection.execute(database.sa.text(_POSTGRESQL_TYPE), names).one()
     return kind, collation, bool(is_deterministic)
+
+
+def without_domains(kind: Any) -> Any:
+    """Return the type underlying a PostgreSQL domain, or else `kind`."""
+    while hasattr(kind, "data_type"):
+        kind = kind.data_type
+    return kind
+
+
+def _postgresql_cast(database: Database, connection: Any, column: Any) -> Any:
+    sa, base = database.sa, without_domains(column.type)
+    if isinstance(base, sa.Enum) and base is not column.type:
+        return sa.literal_column(base.compile(dialect=database.engine.dialect))
+    if isinstance(base, (sa.JSON, sa.ARRAY, sa.types.NullType)):  # including composite types
+        return sa.literal_column(postgresql_type(database, connection, column)[0])
+    return None
 
 
 def _postgresql_weigher(database: Database, connection: Any, column: Any) -> _Weigh | None:

@@ -56,9 +56,7 @@ class RowIdentity:
             ConnectorError: A key has gained a field, so that different keys would share a row.
         """
         self._check_keys(target, entries)
-        for name in target.keys:
-            if isinstance(target.types[name], self._database.sa.String):
-                self._adopt_stored_keys(target, name, entries)
+        self._adopt_stored_keys(target, entries)
         rows: list[tuple[RowEntry, Fields, bool]] = []
         doubts: list[tuple[RowEntry, Fields, Fields]] = []
         errors: dict[int, Exception] = {}
@@ -74,7 +72,7 @@ class RowIdentity:
                 errors[id(entry)] = error
         for entry, key in _contradicted(target, doubts):
             fields = target.by_column(entry.fields or {})
-            problem = f"the key {json_text(entry.key):.100} differs from the record's {', '.join(key)}"
+            problem = _difference(entry, key)
             if self._is_record_key(target) or (entry.fields and None in map(fields.get, target.keys)):
                 errors[id(entry)] = ValueError(f"{problem}, which identifies {target.rows_name}")
             else:
@@ -94,6 +92,25 @@ class RowIdentity:
                 errors[id(entry)] = error
         refused = [(entry.record, errors[id(entry)]) for entry in entries if id(entry) in errors]
         return Identified(changes, refused, is_by_fields)
+
+    def has_contradicting_row(self, target: Target, entries: list[RowEntry]) -> bool:
+        """Return whether the table has the row of an entry whose fields contradict its key, and warn if so."""
+        if self._is_record_key(target):
+            return False
+        self._adopt_stored_keys(target, entries)
+        doubts = []
+        for entry in entries:
+            with suppress(ValueError):
+                row = target.row_of(entry)
+                if None not in map(row.get, target.keys) and (key := self._key_in_doubt(target, entry, row)):
+                    doubts.append((entry, row, key))
+        for entry, key in _contradicted(target, doubts):
+            matches = target.equality.matches(target.row_of(entry))
+            with suppress(ValueError), self._database.transaction() as connection:
+                if connection.scalar(self._database.sa.select(1).where(*matches).limit(1)):
+                    self._warn_of_fields(target, "keys", _difference(entry, key), "all tombstones")
+                    return True
+        return False
 
     def check_option(self, target: Target) -> None:
         """Warn if the `key` option cannot identify the table's rows."""
@@ -157,8 +174,13 @@ class RowIdentity:
                 raise ConnectorError(message)
             self._warn(target, "extra field", message)
 
-    def _adopt_stored_keys(self, target: Target, name: str, entries: list[RowEntry]) -> None:
-        """Give entries the spelling of their key that a text key column already has, if any."""
+    def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
+        """Give entries the spelling of their key that the text key columns already have, if any."""
+        for name in target.keys:
+            if isinstance(target.types[name], self._database.sa.String):
+                self._adopt_stored_values(target, name, entries)
+
+    def _adopt_stored_values(self, target: Target, name: str, entries: list[RowEntry]) -> None:
         sa, column = self._database.sa, target.table.columns[name]
         choices = [(entry, found) for entry in entries if (found := _stored_spellings(target, name, entry))]
         wanted = list({spelling for _, spellings in choices for spelling in spellings})
@@ -236,6 +258,10 @@ def _contradicted(
     """Of entries with their rows and differently spelled keys, return those whose keys really differ."""
     keys = target.equality.keys_of([one for _, row, key in doubts for one in (row, {**row, **key})])
     return [(entry, key) for at, (entry, _, key) in enumerate(doubts) if keys[2 * at] != keys[2 * at + 1]]
+
+
+def _difference(entry: RowEntry, key: Fields) -> str:
+    return f"the key {json_text(entry.key):.100} differs from the record's {', '.join(key)}"
 
 
 def _stored_spellings(target: Target, name: str, entry: RowEntry) -> list[str]:

@@ -126,7 +126,8 @@ class RowWriter:
     def _delete(self, target: Target, rows: list[Fields]) -> None:
         if not target.keys:
             return
-        if self._database.dialect == "postgresql":  # it checks foreign keys at the end of the statement
+        # PostgreSQL checks foreign keys at the end of the statement.
+        if self._database.dialect == "postgresql" and not target.equality.casts:
             columns = self._sa.tuple_(*(target.table.columns[name] for name in target.keys))
             for start in range(0, len(rows), DELETES_MAX):
                 values = [
@@ -137,16 +138,9 @@ class RowWriter:
         parameters = [
             {f"streamlog_key_{index}": row[name] for index, name in enumerate(target.keys)} for row in rows
         ]
-        self._connection.execute(self._sa.delete(target.table).where(*self._matches(target, {})), parameters)
-
-    def _matches(self, target: Target, key: Fields) -> list[Any]:
-        """Return the conditions that select the row with this key."""
-        conditions = []
-        for index, (name, collation) in enumerate(target.collations.items()):
-            column = target.table.columns[name]
-            value = self._sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
-            conditions.append((self._sa.collate(column, collation) if collation else column) == value)
-        return conditions
+        self._connection.execute(
+            self._sa.delete(target.table).where(*target.equality.matches({})), parameters
+        )
 
     def _update(self, target: Target, key: Fields, values: Fields) -> bool:
         """Update the row with this key, and return whether it exists."""
@@ -154,7 +148,7 @@ class RowWriter:
             values = {name: value for name, value in values.items() if name not in target.identities}
             if not values:
                 return True
-        statement = self._sa.update(target.table).where(*self._matches(target, key))
+        statement = self._sa.update(target.table).where(*target.equality.matches(key))
         return bool(self._execute(target, statement, [values]).rowcount)
 
     def _execute(self, target: Target, statement: Any, rows: list[Fields]) -> Any:

@@ -37,14 +37,16 @@ from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, net
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
 from streamlog.connectors.databases.table_definitions import TableDefinitions
-from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
-from streamlog.connectors.databases.tables import ColumnTypeError, Target
+from streamlog.connectors.databases.table_names import NameSource, TableName, is_valid, resolve, split
+from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
 from streamlog.runtime import WARNING, Logger
 
 OFFSETS: Final = "streamlog_offsets"
+_KEYS_CHECKED: Final = "streamlog_keys_checked"
+"""The marker of an offsets table whose connectors have always compared record keys with fields."""
 
 _GRANT: Final = (
     "To copy captured changes without checking foreign keys again, run "
@@ -88,6 +90,7 @@ class SqlSink:
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._has_warned = False
+        self._has_checked_keys = False
         sa = database.sa
         self._offsets = offsets = sa.table(
             OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger)
@@ -114,10 +117,44 @@ class SqlSink:
                 sa.MetaData(),
                 sa.Column("place", self._definitions.key_type(sa.Text()), primary_key=True),
                 sa.Column("next_offset", sa.BigInteger, nullable=False),
+                *(
+                    [sa.CheckConstraint("1", name=_KEYS_CHECKED)]
+                    if self._database.dialect == "sqlite"
+                    else []
+                ),
+                comment=_KEYS_CHECKED,
                 **self._definitions.table_options(),
             ).create(connection, checkfirst=True)
+            table = sa.Table(OFFSETS, sa.MetaData(), autoload_with=connection)
+            self._has_checked_keys = has_marker(table, _KEYS_CHECKED)
             self._positions = dict(map(tuple, connection.execute(sa.select(self._offsets))))
         return self._positions
+
+    def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
+        """Find the tables that an earlier release has left identified by fields. This runs once per connector."""
+        done = f"keys checked by {connector}"
+        if self._has_checked_keys or done in self._positions:
+            return
+        markers, is_complete = {done: 0}, True
+        for records in batches:
+            is_complete = is_complete and records is not None
+            keyed = [
+                record for record in records or () if record.key is not None and record.value is not None
+            ]
+            for name, entries in self._by_table(keyed).items():
+                target = self._existing(name, entries[0].record)
+                if target is None or (marker := _marker(target)) in markers or marker in self._positions:
+                    continue
+                if self._identity.has_contradicting_row(target, entries):
+                    markers[marker] = 0
+        if not is_complete:
+            Logger("streamlog.connectors").log(
+                WARNING,
+                "connector %s cannot check the keys of records that an earlier release wrote and the topic no "
+                "longer has. If they differed from the key columns, a tombstone may delete the wrong row",
+                connector,
+            )
+        self._apply([], markers)
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         """Write rows and offsets in one transaction.
@@ -157,14 +194,11 @@ class SqlSink:
 
         The marker of each table that the changes cause to be identified by fields is added to `positions`.
         """
-        by_table: dict[str, list[RowEntry]] = {}
-        for entry in map(entry_of, records):
-            by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
+        by_table = self._by_table(records)
         changes: list[Change] = []
         refused: list[Refusal] = []
         for name, entries in by_table.items():
-            if _is_reserved(name):
-                error = ValueError(f"the table {OFFSETS} is reserved for connector positions")
+            if error := self._invalid_table(name, entries[0].record):
                 refused += [(entry.record, error) for entry in entries]
             else:
                 found = self._table_changes(name, entries)
@@ -178,6 +212,24 @@ class SqlSink:
             order = {id(record): index for index, record in enumerate(records)}
             changes.sort(key=lambda change: order[id(change.record)])
         return changes
+
+    def _by_table(self, records: list[Record]) -> dict[str, list[RowEntry]]:
+        by_table: dict[str, list[RowEntry]] = {}
+        for entry in map(entry_of, records):
+            by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
+        return by_table
+
+    def _invalid_table(self, name: str, record: Record) -> ValueError | None:
+        """Return an error if a record is destined for a reserved table, or names one that cannot exist."""
+        if _is_reserved(name):
+            return ValueError(f"the table {OFFSETS} is reserved for connector positions")
+        if name in self._targets or self._table or not table_of(record):
+            return None
+        if "\0" not in name:
+            with self._database.transaction() as connection:
+                if is_valid(self._resolve(connection, name, record), self._database.dialect):
+                    return None
+        return ValueError(f"{name!r:.100} is invalid or too long for a table name; rename it with transform=")
 
     def _table_changes(self, name: str, entries: list[RowEntry]) -> Identified:
         target = self._targets.get(name)
@@ -242,7 +294,7 @@ class SqlSink:
         return self._names[name]
 
     def _existing(self, name: str, record: Record) -> Target | None:
-        if name not in self._targets and not _is_reserved(name):
+        if name not in self._targets and not self._invalid_table(name, record):
             self._load(name, record, [])
         return self._targets.get(name)
 

@@ -25,7 +25,7 @@ from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
 from streamlog.connectors.databases.key_equality import postgresql_type
 from streamlog.connectors.databases.row_identity import key_fields
-from streamlog.connectors.databases.table_names import TableName
+from streamlog.connectors.databases.table_names import TableName, is_identifier
 from streamlog.connectors.databases.tables import INFERRED, Target
 from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.errors import ConnectorError
@@ -46,6 +46,7 @@ _CSV_TYPES: Final[dict[str, type]] = {
 _MYSQL_DECIMAL: Final = (65, 30)
 """The largest precision and scale."""
 _MYSQL_VARCHAR_MAX: Final = 16_383
+_COLUMNS_MAX: Final = {"sqlite": 2_000, "postgresql": 1_600, "mysql": 1_017}
 
 
 class TableDefinitions:
@@ -98,10 +99,14 @@ class TableDefinitions:
         names = [name for name, value in (entry.fields or {}).items() if value is not None]
         if target is None and self._key is None and isinstance(entry.key, dict):
             names += entry.key
+        if len(set(names)) > _COLUMNS_MAX[dialect]:
+            return ValueError(
+                f"the record has more than {_COLUMNS_MAX[dialect]:,} fields, the limit for a table"
+            )
         for name in names:
             if target is not None and name in target.types:
                 continue
-            if not _is_column_name(name, dialect):
+            if not is_identifier(name, dialect):
                 return ValueError(
                     f"field {name!r:.100} is empty, invalid or too long for a column name; "
                     "rename it with transform="
@@ -217,7 +222,7 @@ class TableDefinitions:
                     classes.setdefault(name, set()).add(_class_of(value))
         columns: dict[str, tuple[str, set[type]]] = {}
         for name, found in ({name: {kind} for name, kind in nulls.items()} | classes).items():
-            if _is_column_name(name, self._database.dialect):
+            if is_identifier(name, self._database.dialect):
                 columns.setdefault(self._spelling(name), (name, set()))[1].update(found)
         return {name: self._type_for(found) for name, found in columns.values()}
 
@@ -384,14 +389,6 @@ class TableDefinitions:
                     execute(connection)
         except ValueError as error:
             raise ConnectorError(str(error)) from None
-
-
-def _is_column_name(name: str, dialect: str) -> bool:
-    if not name or "\0" in name:
-        return False
-    if dialect == "mysql":
-        return len(name) <= 64 and not name[-1].isspace() and max(name) <= "\uffff"
-    return dialect == "sqlite" or len(name.encode()) <= 63  # PostgreSQL would silently truncate it
 
 
 class _LongInteger:

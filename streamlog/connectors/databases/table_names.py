@@ -16,6 +16,9 @@ from streamlog.runtime import WARNING, Logger
 _PART: Final = r'"(?:[^"]|"")+"|`(?:[^`]|``)+`'
 _NAME: Final = re.compile(rf'(?:({_PART}|[^."`]+)\.)?({_PART}|[^"`]+)')
 _SYSTEM_SCHEMA: Final = re.compile("pg_.*|information_schema")
+_MYSQL_ESCAPED: Final = re.compile("[^0-9A-Za-z_\u00c0-\u05ff\u1e00-\u1fff]")
+"""The characters that take five bytes in the name of a table's file."""
+_MYSQL_FILE_NAME_MAX: Final = 251
 
 
 class NameSource(Enum):
@@ -45,6 +48,27 @@ def split(name: str) -> TableName:
         return TableName(None, name)
     schema, table = found.groups()
     return TableName(schema and _unquoted(schema), _unquoted(table))
+
+
+def is_identifier(name: str, dialect: str) -> bool:
+    """Return whether the database accepts a name for a column or table without changing it."""
+    if not name or "\0" in name:
+        return False
+    if dialect == "mysql":
+        return len(name) <= 64 and not name[-1].isspace() and max(name) <= "\uffff"
+    return dialect == "sqlite" or len(name.encode()) <= 63  # PostgreSQL would silently truncate it
+
+
+def is_valid(table: TableName, dialect: str) -> bool:
+    """Return whether a table can have this name."""
+    if dialect == "sqlite" and table.name.lower().startswith("sqlite_"):
+        return False
+    if dialect == "mysql" and (
+        len(table.name) + 4 * len(_MYSQL_ESCAPED.findall(table.name)) > _MYSQL_FILE_NAME_MAX
+        or table.name.startswith("#mysql50#")
+    ):
+        return False
+    return is_identifier(table.name, dialect)
 
 
 def resolve(database: Database, connection: Any, name: str, source: NameSource) -> TableName:

@@ -14,11 +14,12 @@ from streamlog.connectors.databases.column_values import (
     is_number_type,
     is_parsed_type,
     json_text,
+    key_converter,
     with_precision,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
-from streamlog.connectors.databases.key_equality import KeyEquality
+from streamlog.connectors.databases.key_equality import KeyEquality, without_domains
 from streamlog.connectors.databases.row_shapes import shape_of
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.errors import ConnectorError
@@ -88,7 +89,7 @@ class Target:
             others = connection.scalars(sa.text(_SQLITE_OTHER_TYPES), names)
             self.types.update({one: AnyValue() for one in others if type(self.types.get(one)) is sa.NUMERIC})
         self.types.update(widened or {})
-        self.is_inferred = INFERRED in (table.comment, *(constraint.name for constraint in table.constraints))
+        self.is_inferred = has_marker(table, INFERRED)
         """Whether the sink chose the column types."""
         self.domains = {column.name for column in table.columns if hasattr(column.type, "data_type")}
         self._ignores_case = database.dialect != "postgresql"
@@ -140,10 +141,9 @@ class Target:
         self.keys: list[str] = wanted if self.has_named_key else primary
         """The columns that identify a row."""
         index = next((columns for columns in unique if columns.keys() == set(self.keys)), {})
-        self.collations = {name: index.get(name) for name in self.keys}
-        """On SQLite, the collation of each key column in its index, which may differ from the column's."""
+        collations = {name: index.get(name) for name in self.keys}
         self.has_other_unique_index = len(found) > bool(index)
-        self.equality = KeyEquality(database, connection, self.table, self.collations)
+        self.equality = KeyEquality(database, connection, self.table, collations)
 
     def _prepare_columns(self, database: Database, widened: Mapping[str, Any]) -> None:
         sa, table = database.sa, self.table
@@ -169,6 +169,7 @@ class Target:
         }
         for name in self.converters.keys() & self.keys:  # a tombstone must match the value that was stored
             kind = self.types[name]
+            self.converters[name] = key_converter(self.converters[name])
             digits = (kind.fsp or 0) if hasattr(kind, "fsp") else getattr(kind, "precision", None)
             if isinstance(kind, sa.DateTime) and digits is not None:
                 is_rounded = not getattr(database.engine.dialect, "is_mariadb", False)
@@ -258,11 +259,16 @@ class Target:
         return row
 
 
+def has_marker(table: Any, marker: str) -> bool:
+    """Return whether a reflected table has this comment, or a constraint of this name."""
+    return marker in (table.comment, *(constraint.name for constraint in table.constraints))
+
+
 def _base_type(sa: Any, kind: Any) -> Any:
     """Return the type underlying a PostgreSQL domain whose values need conversion, or else `kind`."""
-    base = _without_domains(kind)
+    base = without_domains(kind)
     if isinstance(base, sa.ARRAY) and isinstance(
-        item := _without_domains(base.item_type), (sa.Date, sa.DateTime)
+        item := without_domains(base.item_type), (sa.Date, sa.DateTime)
     ):
         return sa.ARRAY(item)
     is_converted = is_number_type(sa, base) or isinstance(base, (sa.Date, sa.DateTime, sa.Time))
@@ -271,13 +277,7 @@ def _base_type(sa: Any, kind: Any) -> Any:
 
 def _encoded_type(sa: Any, kind: Any) -> Any:
     """Return the type underlying a domain of bytes, JSON or arrays, or else `kind`."""
-    base = _without_domains(kind)
+    base = without_domains(kind)
     if isinstance(base, sa.ARRAY) and (item := _encoded_type(sa, base.item_type)) is not base.item_type:
         return sa.ARRAY(item)
     return base if isinstance(base, (sa.LargeBinary, sa.JSON, sa.ARRAY)) else kind
-
-
-def _without_domains(kind: Any) -> Any:
-    while hasattr(kind, "data_type"):
-        kind = kind.data_type
-    return kind

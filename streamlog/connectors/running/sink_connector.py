@@ -16,7 +16,7 @@ Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combine
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, suppress
 from functools import cached_property
 from operator import attrgetter, is_not
@@ -95,6 +95,13 @@ class WaitsForRecords(KeepsPositions, Protocol):
 
     def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
         """Like `write`, but write nothing and return False if later records might complete the batch."""
+
+
+class ChecksWrittenRecords(KeepsPositions, Protocol):
+    """A sink that may need to learn something from the records that an earlier release has written."""
+
+    def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
+        """Follow each call of `positions`. The batches are read on demand; `None` represents deleted records."""
 
 
 class KnowsPlaces(Protocol):
@@ -333,7 +340,9 @@ class SinkConnector(Connector):
         refused: list[Refusal] = []
         made: list[Record] = []
         originals: list[Record] = []  # a list of pairs would trigger full garbage collections
-        decoded, undecoded = self._decoded(records_for(self._group_id, records), letters)
+        undecodable: list[Refusal] = []
+        decoded, undecoded = self._decoded(records_for(self._group_id, records), undecodable)
+        self._refuse(letters, undecodable, CONVERSION)
         for result, original in self.refusals.changed(decoded, refused):
             made.append(result)
             originals.append(original)
@@ -365,7 +374,7 @@ class SinkConnector(Connector):
         return KeyScales(self.cluster)
 
     def _decoded(
-        self, records: list[Record], letters: Producer | None
+        self, records: list[Record], refused: list[Refusal]
     ) -> tuple[list[Record], dict[int, Record]]:
         """Convert registered data if the sink reads fields. Also map the `id` of each result to its original."""
         reads = getattr(self._sink, "reads", None)
@@ -373,9 +382,7 @@ class SinkConnector(Connector):
         if reads in ("json", "columns") and may_have_schemas(self.cluster):
             from streamlog.connectors.running.registered_records import decoded_records
 
-            refused: list[Refusal] = []
             decoded, originals = decoded_records(self.cluster, records, reads, refused, self._key_scales)
-            self._refuse(letters, refused, CONVERSION)
         if getattr(self._sink, "stores_keys_as_text", False):
             decoded = self._key_layouts.aligned(decoded)
         if decoded is originals or not any(map(is_not, decoded, originals)):
@@ -462,6 +469,8 @@ class SinkConnector(Connector):
         assert self._consumer is not None
         self._discard_buffered(partitions)
         stored = dict(self._sink.positions())
+        if hasattr(self._sink, "check_written_records"):
+            self._sink.check_written_records(self.name, self._written_records(dict(stored)))
         commits = committed_with_metadata(self._group(), partitions)
         if reset := {tp: commit.offset for tp, commit in commits.items() if commit.metadata == RESET}:
             positions = {self._place(tp): offset for tp, offset in reset.items()}
@@ -476,6 +485,24 @@ class SinkConnector(Connector):
                 )  # a gap is reported
             if offset is not None:
                 self._consumer.seek(tp, offset)
+
+    def _written_records(self, stored: Mapping[str, int]) -> Iterator[list[Record] | None]:
+        """Yield the records before the stored positions as the sink receives them, and `None` for deleted ones."""
+        with self.cluster.consumer(
+            isolation_level="read_committed", auto_offset_reset="earliest"
+        ) as consumer:
+            partitions = [one.topic_partition for name in self.topics for one in self.cluster.topic(name)]
+            for tp, end in consumer.end_offsets(partitions).items():
+                end = min(end, stored.get(self._place(tp), 0))
+                consumer.assign([tp])
+                if end and consumer.beginning_offsets([tp])[tp]:
+                    yield None
+                while consumer.position(tp) < end:
+                    if self.is_stopping:
+                        raise IllegalStateError(f"connector {self.name!r} was stopped")
+                    found = consumer.poll(POLL_SECONDS, max_records=RECORDS_MAX)
+                    records = records_for(self._group_id, [record for record in found if record.offset < end])
+                    yield [made for made, _ in self.refusals.changed(self._decoded(records, [])[0], [])]
 
     def _is_at_end(self, consumer: Consumer) -> bool:
         partitions = list(consumer.assignment)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
 from streamlog.errors import ConnectorError
@@ -131,3 +133,64 @@ def test_sqlite_key_has_the_collation_of_its_index(cluster, tmp_path) -> None:
     send(cluster, "t", (b"A", None))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t") == [("b", 1.5)]
+
+
+def test_table_name_or_width_that_cannot_exist_rejects_only_its_record(cluster, url: str) -> None:
+    names = {
+        "sqlite": ["sqlite_master", "SQLITE_x"],
+        "postgresql": ["x" * 64, "é" * 32, "public." + "x" * 300],
+        "mysql": ["x" * 65, "x ", "😀", "表" * 60],
+    }[dialect_of(url)]
+    bad = [json.dumps({"__table": name, "id": 1}).encode() for name in (*names, "a\0.b")]
+    send(cluster, "t", *[(bad[0], {"n": 1})] * 60)  # enough for a bulk load
+    assert rejected(cluster, url) == [bad[0]] * 60
+    wide = dict.fromkeys(map(str, range(2_001)), 1)
+    send(cluster, "t", *((key, {"n": 1}) for key in bad), (b"1", wide), (b"2", {"n": 2}))
+    assert rejected(cluster, url)[60:] == [*bad, b"1"]
+    assert run(url, "SELECT * FROM t") == [("2", 2)]
+
+
+def write_as_an_earlier_release(cluster, url: str, *records: tuple[bytes, object]) -> None:
+    """Send records to two partitions, and store the offsets after them as if their rows had been written."""
+    run(url, "CREATE TABLE streamlog_offsets (place VARCHAR(200) PRIMARY KEY, next_offset BIGINT NOT NULL)")
+    topic = cluster.create_topic("t", partitions=2)
+    send(cluster, "t", *records)
+    for partition in topic:
+        place = f"export {partition.topic_partition} {topic.topic_id}"
+        run(url, f"INSERT INTO streamlog_offsets VALUES ('{place}', {len(list(partition.read()))})")
+
+
+def test_tombstone_never_deletes_the_row_of_another_key_from_an_earlier_release(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY)", "INSERT INTO t VALUES (1), (7)")
+    write_as_an_earlier_release(cluster, url, (b"7", {"id": 1}), (b"8", {"id": 7}))
+    send(cluster, "t", (b"7", None))
+    assert rejected(cluster, url) == [b"7"]
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1,), (7,)]
+    run(url, "DELETE FROM streamlog_offsets WHERE place LIKE 'fields%'")  # the check is not repeated
+    send(cluster, "t", (b"7", None))
+    assert rejected(cluster, url) == [b"7"]
+    assert run(url, "SELECT * FROM t") == [(1,)]
+
+
+def test_only_written_records_of_an_earlier_release_decide(cluster, url: str, caplog) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY CHECK (id > 0))", "INSERT INTO t VALUES (1), (2)")
+    records = [
+        (b"1", {"id": 1}),
+        (b"2", {"id": 2}),
+        (b"3", {"id": 0}),
+        (b"4", {"id": "x"}),
+        (b"5", {"id": 1}),
+    ]
+    write_as_an_earlier_release(cluster, url, *records)
+    send(cluster, "t", (b"1", None))
+    export(cluster, url, "t", predicate=lambda record: record.key != b"5")
+    assert (run(url, "SELECT * FROM t"), caplog.text) == ([(2,)], "")
+
+
+def test_deleted_records_of_an_earlier_release_are_reported_once(cluster, url: str, caplog) -> None:
+    write_as_an_earlier_release(cluster, url, (b"1", {"id": 1}))
+    for partition in cluster.topic("t"):
+        partition.delete_records(len(list(partition.read())))
+    export(cluster, url, "t")
+    export(cluster, url, "t")
+    assert caplog.text.count("cannot check the keys") == 1

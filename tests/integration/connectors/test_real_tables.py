@@ -96,6 +96,40 @@ def test_spellings_of_a_key_are_one_row(cluster, url: str, kind: str, spellings:
 
 
 @only_postgresql
+@pytest.mark.filterwarnings("ignore:Did not recognize type")
+def test_tombstones_for_keys_of_any_type(cluster, url: str) -> None:
+    kinds = {  # two valid keys, and invalid ones
+        "inet": ["::1", "::2", 5, True],
+        "cidr": ["10.0.0.0/8", "11.0.0.0/8", 5],
+        "bit(3)": ["101", "100", "1", "1011"],
+        "jsonb": [{"a": 1}, 5],
+        "int[]": [[1], [1, 2], 5],
+        "label": [5, "x"],
+        "known_color": ["red", "blue", 5],
+        "pair": ["(1,2)", "(1,3)", 5],
+    }
+    run(
+        url,
+        *("CREATE DOMAIN label AS TEXT", "CREATE TYPE pair AS (a INT, b INT)"),
+        *("CREATE TYPE color AS ENUM ('red', 'blue')", "CREATE DOMAIN known_color AS color"),
+        *(f'CREATE TABLE "t {kind}" (id {kind} PRIMARY KEY, n INT)' for kind in kinds),
+    )
+    invalid = []
+    for kind, ids in kinds.items():
+        keys = [json.dumps({"__table": f"t {kind}", "id": id}).encode() for id in ids]
+        send(
+            cluster,
+            "t",
+            (keys[0], {"n": 0}),
+            (keys[1], {"n": 1}),
+            *((key, None) for key in (keys[0], *keys[2:])),
+        )
+        invalid += keys[2:]
+    assert sorted(rejected(cluster, url)) == sorted(invalid)
+    assert run(url, " UNION ALL ".join(f'SELECT n FROM "t {kind}"' for kind in kinds)) == [(1,)] * len(kinds)
+
+
+@only_postgresql
 @pytest.mark.parametrize("count", [2, 60])
 @pytest.mark.parametrize("columns", ["id INT PRIMARY KEY", "id INT"])
 def test_identity_column_is_inserted_but_never_changed(cluster, url: str, columns: str, count: int) -> None:
