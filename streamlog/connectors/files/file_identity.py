@@ -19,6 +19,7 @@ Each numbered field of the source's position is a log. Earlier releases stored o
     copied         the modification time of the latest copy that rotation made
     superseded     when a later log began with all of its content, which is then only a common header
     finished       the modification time and size at which its rotated file was read to the end, and when
+    unfinished     set if its file ended in an incomplete record when it was last read
     gone           set once the search for its file has ended
 """
 

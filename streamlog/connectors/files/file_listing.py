@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from glob import glob, has_magic
+from glob import escape, glob, has_magic
 from stat import S_ISDIR, S_ISREG, S_ISSOCK
 from typing import Final, NamedTuple
 
@@ -38,20 +38,27 @@ class Listing:
         unreadable: The reason for each path that matches but is not in `files`.
         linked_directories: Symbolic links to directories that were found in a directory and not followed.
         unmatched: The given paths and patterns that match nothing.
+        patterns: For each directory, the patterns of the names that would match in it.
     """
 
     def __init__(self, paths: list[str]) -> None:
         self.unreadable: dict[str, str] = {}
         self.linked_directories: list[str] = []
         self.unmatched: list[str] = []
+        self.patterns: dict[str, list[str]] = {}
         self._files: dict[str, ListedFile] = {}
         self._devices: dict[int, int] = {}
         for given in paths:
+            parent, name = os.path.split(given)
             if has_magic(given) and not os.path.exists(given):
                 matches = sorted(glob(given, recursive=True))
                 self._check_parents(given)
+                for directory in glob(os.path.join(parent, ""), recursive=True) if has_magic(parent) else ():
+                    self.patterns.setdefault(os.path.dirname(directory), []).append(name)
+                self.patterns.setdefault(parent, []).append(name)
             else:
                 matches = [given]
+                self.patterns.setdefault(parent, []).append(escape(name))
             if not sum([self._add(path) for path in matches]):
                 self.unmatched.append(given)
         self.files = sorted(self._files.values(), key=reading_order)

@@ -17,6 +17,7 @@ _NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4}
 _BOUNDARY: Final = re.compile(r"[\W_]")
 _SUFFIX: Final = re.compile(r"(?=[._-]\d[\d._T-]*$)")
 _INFIX: Final = re.compile(r"(?=(?:\.\d+|[._-]\d{4}-?\d\d[\d._T-]*)(\.[A-Za-z]\w*)$)")
+_NUMBERED: Final = re.compile(r"(?=[_-]\d[\d._T-]*(\.[A-Za-z]\w*)$)")
 
 
 def names_before_rotation(name: str) -> list[str]:
@@ -24,12 +25,22 @@ def names_before_rotation(name: str) -> list[str]:
 
     For app.log.1, app.log-20260105.gz, app.1.log and app-2026-01-05.log, they include app.log.
     """
-    plain = os.path.splitext(name)[0] if name.endswith(COMPRESSED) else name
+    plain = _uncompressed(name)
     return [
         *([plain] if plain != name else []),
         *(plain[: found.start()] for found in _SUFFIX.finditer(plain)),
         *(plain[: found.start()] + found[1] for found in _INFIX.finditer(plain)),
     ]
+
+
+def names_before_numbering(name: str) -> list[str]:
+    """Return app.log for names such as app-2.log, which rotation and separate workers both use."""
+    plain = _uncompressed(name)
+    return [plain[: found.start()] + found[1] for found in _NUMBERED.finditer(plain)]
+
+
+def _uncompressed(name: str) -> str:
+    return os.path.splitext(name)[0] if name.endswith(COMPRESSED) else name
 
 
 def has_rotation_suffix(path: str) -> bool:

@@ -24,6 +24,7 @@ from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
 from streamlog.connectors.files.file_identity import Log, Logs, last_mark
 from streamlog.connectors.files.file_listing import ListedFile, Listing, reading_order, reason_of
+from streamlog.connectors.files.file_names import stem_of
 from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
 from streamlog.connectors.files.file_records import (
     DOCUMENT_BYTES_MAX,
@@ -286,12 +287,22 @@ class FileSource:
                     self._reports.warn(file.path, message)
 
     def _report_missing(self, listing: Listing) -> None:
-        """Warn about the logs that two scans in a row have not found. One scan can miss a file that moves."""
+        """Warn about the logs that two scans in a row have not found. A scan can miss a file that moves."""
         missing = self._logs.missing()
-        for number in sorted(missing & self._missing, key=int):
+        lost = missing & self._missing
+        moving = self._rotated_files.moving_stems() if lost else set()
+        lost = {number for number in lost if stem_of(self._logs[number]["name"]) not in moving}
+        for number in sorted(lost, key=int):
             log = self._logs[number]
             path, size = log["path"], last_mark(log).position
-            if not self._logs.give_up(number) or path.startswith(tuple(listing.unreadable)):
+            may_have_more = self._logs.give_up(number)
+            if path.startswith(tuple(listing.unreadable)):
+                continue
+            if "unfinished" in log:
+                self._reports.warn(
+                    path, f"has disappeared, and the incomplete line after byte {size} is lost"
+                )
+            if not may_have_more:
                 continue
             if path in listing:
                 self._reports.warn(
@@ -304,7 +315,7 @@ class FileSource:
                     path,
                     f"was deleted or moved away after {size} bytes were read; any later lines are missing",
                 )
-        self._missing = missing - self._missing
+        self._missing = missing - lost
         self._idle &= self._missing
 
     def _flush(self) -> Iterator[Batch]:
@@ -339,7 +350,10 @@ class FileSource:
             self._reports.skip_file(file.path, description)
 
     def _is_older(self, file: ListedFile, ms: int) -> bool:
-        return self._clock.wall_ms() - file.modified_ns // 1_000_000 >= ms
+        return self._age_ms(file.modified_ns) >= ms
+
+    def _age_ms(self, time_ns: int) -> int:
+        return self._clock.wall_ms() - time_ns // 1_000_000
 
     def _read(self, file: ListedFile) -> Iterator[Segment]:
         """Yield a file's records after the position of its log."""
@@ -354,9 +368,15 @@ class FileSource:
                 self._done[path] = file
             return
         is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
-        split = self._splitter(file, self._logs[number], is_finished)
+        log = self._logs[number]
+        has_moved = log["name"] != path
+        # A writer may complete its line just after the rename, which sets only the status change time.
+        is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
+        split = self._splitter(file, log, is_finished)
         bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
-        rules = Rules(split, bytes_max, options.complete, is_quiet, skips_holes=options.format != "csv")
+        rules = Rules(
+            split, bytes_max, options.complete or is_closed, is_quiet, skips_holes=options.format != "csv"
+        )
         reader = FileReader(file, self._logs, number, rules, self._reports)
         is_first = not reader.start
         for segment in reader.segments():
@@ -365,10 +385,14 @@ class FileSource:
             is_first = False
             yield segment
         self._reports.clear_file(path)
+        if bool(reader.remainder.strip()) != ("unfinished" in log):
+            self._logs.update(number, unfinished=bool(reader.remainder.strip()) or None)
         if reader.remainder:
             self.unfinished.add(path)
             if is_first and options.format is None:
                 self._check_first_line(path, reader.remainder, False)
+            if has_moved and not is_closed:
+                return
         may_wait = split is not lines and options.format != "json"  # the last record may only need more time
         if not reader.remainder or not may_wait or (is_finished if options.format == "csv" else is_quiet):
             self._done[path] = file

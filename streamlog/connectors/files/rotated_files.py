@@ -3,9 +3,9 @@
 With the paths `logs/*.log`, three kinds of file are added to a scan:
 
 * The file in which a log was last found.
-* A file with a rotated name, such as app.log.2.gz, that was written after the source began to read app.log.
-  A whole log can come and go while the source is stopped. It is expected in the log's directory, directly
-  below it, or where an earlier log was found.
+* A file with a rotated name, such as app.log.2.gz, that was written after the source's first scan.
+  A whole log can come and go while the source is stopped, even at a new path. It is expected in the log's
+  directory, directly below it, or where an earlier log was found.
 * A file that holds a missing log, under any name. This search includes the parent directory and its children.
 
 `file_identity.py` then treats these files like any others.
@@ -16,12 +16,14 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
 from streamlog.connectors.files.file_identity import Log, Logs, holds, last_mark
 from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing
 from streamlog.connectors.files.file_names import (
     COMPRESSED,
+    names_before_numbering,
     names_before_rotation,
     stem_of,
     stems_in,
@@ -32,6 +34,8 @@ TICK_NS: Final = 2 * 10**9
 """The resolution of the coarsest file times."""
 FOLLOW_MS: Final = 3_600_000
 """A file that was moved to an arbitrary name is followed until it has not changed for this long."""
+STARTED_FIELD: Final = "streamlog.started"
+"""The position field with the time of the first scan, in nanoseconds."""
 
 
 class _Directory(NamedTuple):
@@ -43,6 +47,8 @@ class _Directory(NamedTuple):
     subdirectories: list[str]
     rotated: dict[str, list[str]]
     """The files with rotated names, by the name that they would have had before."""
+    numbered: dict[str, list[str]]
+    """The same for names such as app-2.log."""
 
 
 class RotatedFiles:
@@ -67,6 +73,7 @@ class RotatedFiles:
         """
         self._previous, self._directories, self._now_ns = self._directories, {}, now_ms * 10**6
         by_name: dict[str, list[str]] = {file.path: [] for file in listing.files}
+        by_name |= {path: [] for path in self._vacated_paths(listing)}
         for number, log in logs.by_number.items():
             if log["name"] in by_name or not os.path.lexists(log["name"]):  # else the paths now exclude it
                 by_name.setdefault(log["name"], []).append(number)
@@ -85,12 +92,15 @@ class RotatedFiles:
 
         candidates = self._with_rotated_names(listing, logs, by_name)
         sinces = {name: _since(logs, numbers, candidates.get(name, ())) for name, numbers in by_name.items()}
+        if STARTED_FIELD not in logs.position:
+            logs.position[STARTED_FIELD] = self._now_ns + 10**6  # the clock's value is rounded down
+            logs.position.changed.add(STARTED_FIELD)
         for file in listing.files:
             origins[file.path] = file.path, sinces[file.path]
         missing = logs.missing()
         for name, files in candidates.items():
             numbers = by_name[name]
-            was_rotated = len(numbers) > 1 or any(n in missing or logs[n]["path"] != name for n in numbers)
+            was_rotated = len(numbers) != 1 or any(n in missing or logs[n]["path"] != name for n in numbers)
             for file in files:
                 if self._is_rotated(file, logs, numbers, sinces[name], was_rotated):
                     add(file, name, sinces[name])
@@ -99,8 +109,31 @@ class RotatedFiles:
             if "written" not in logs[number]:  # an earlier release did not record when it began
                 logs.update(number, since=min(sinces[name], file.modified_ns))
             add(file, name, sinces[name])
+        moves = {(log["name"], log["path"]) for log in logs.by_number.values() if log["name"] != log["path"]}
+        moves |= {(origins[path][0], path) for path in found}
+        for name, file in self._numbered(listing, {move for move in moves if move[0] in by_name}):
+            if file.modified_ns >= max(sinces[name], logs.position[STARTED_FIELD]):
+                add(file, name, sinces[name])
         logs.end_scan(origins)
         return list(found.values())
+
+    def moving_stems(self) -> set[str]:
+        """Return the stems of the files that have been created, renamed or deleted since the scan listed them."""
+        self._previous, self._directories = self._directories, {}
+        stems: set[str] = set()
+        for path, before in self._previous.items():
+            if (after := self._list(path)) is not before:
+                changed = before.inodes.items() ^ after.inodes.items()
+                stems.update(stem for name, _ in changed for stem in (stem_of(name), *stems_in(name)))
+        return stems
+
+    def _vacated_paths(self, listing: Listing) -> Iterator[str]:
+        """Yield the paths that would match, and of which only rotated files exist."""
+        for home, patterns in listing.patterns.items():
+            directory = self._list(home)
+            for base in directory.rotated.keys() - directory.inodes.keys():
+                if any(fnmatchcase(base, pattern) for pattern in patterns):
+                    yield os.path.join(home, base)
 
     def _with_rotated_names(
         self, listing: Listing, logs: Logs, by_name: Mapping[str, list[str]]
@@ -124,6 +157,19 @@ class RotatedFiles:
                         found.setdefault(names[base], []).extend(filter(None, map(listing.other_file, paths)))
         return found
 
+    def _numbered(self, listing: Listing, moves: set[tuple[str, str]]) -> Iterator[tuple[str, ListedFile]]:
+        """Yield each path from which a log has moved to a name like app-1.log, with the other such files."""
+        series = {
+            (name, os.path.dirname(path))
+            for name, path in moves
+            if os.path.basename(name) in names_before_numbering(os.path.basename(path))
+            and os.path.basename(name) not in names_before_rotation(os.path.basename(path))
+        }
+        for name, directory in sorted(series):
+            for path in self._list(directory).numbered.get(os.path.basename(name), ()):
+                if file := listing.other_file(path):
+                    yield name, file
+
     def _is_rotated(
         self, file: ListedFile, logs: Logs, numbers: list[str], since: int, was_rotated: bool
     ) -> bool:
@@ -131,7 +177,7 @@ class RotatedFiles:
         own = logs.of_file(file)
         if own is not None and logs[own]["path"] == file.path:
             return True
-        if not numbers or file.modified_ns < since:
+        if file.modified_ns < since:
             return False
         if was_rotated or file in self._unrelated:
             return was_rotated
@@ -192,13 +238,13 @@ class RotatedFiles:
                 if directory is None or directory.modified_ns != modified_ns:
                     directory = _read(path, modified_ns if self._now_ns - modified_ns > TICK_NS else None)
             except OSError:
-                directory = _Directory(None, {}, [], {})
+                directory = _Directory(None, {}, [], {}, {})
             self._directories[path] = directory
         return self._directories[path]
 
 
 def _read(path: str, modified_ns: int | None) -> _Directory:
-    directory = _Directory(modified_ns, {}, [], {})
+    directory = _Directory(modified_ns, {}, [], {}, {})
     with os.scandir(path or os.curdir) as entries:
         for entry in sorted(entries, key=lambda entry: entry.name):
             if entry.name[0] == ".":
@@ -209,6 +255,8 @@ def _read(path: str, modified_ns: int | None) -> _Directory:
                 directory.inodes[entry.name] = entry.inode()
                 for name in names_before_rotation(entry.name):
                     directory.rotated.setdefault(name, []).append(os.path.join(path, entry.name))
+                for name in names_before_numbering(entry.name):
+                    directory.numbered.setdefault(name, []).append(os.path.join(path, entry.name))
     return directory
 
 
@@ -225,6 +273,8 @@ def _since(logs: Logs, numbers: list[str], files: Iterable[ListedFile]) -> int:
     known = [logs[number]["since"] for number in numbers if "since" in logs[number]]
     if known:
         return int(min(known))
+    if not numbers and STARTED_FIELD in logs.position:  # the path has appeared since the first scan
+        return int(logs.position[STARTED_FIELD])
     since = max((file.modified_ns + 1 for file in files), default=0)
     for number in numbers:
         logs.update(number, since=since)

@@ -183,7 +183,7 @@ def test_work_per_file_does_not_grow_with_their_number(cluster, monkeypatch, nam
     cluster.create_topic("t")
     positions, batches = Positions(cluster, "logs", "t"), connectors.files("logs")(None)
     records, position = next(batches)
-    assert len(records) == len(positions.changes(position)) == 200 * len(names.split())
+    assert len(records) == len(positions.changes(position)) - 1 == 200 * len(names.split())
     assert len(opened) <= 4 * len(records)  # to identify it, to compare it with its namesake, and to read it
     positions.stored(position)
     save(names.split()[0] % 7, b"more\n", "ab")
@@ -219,7 +219,9 @@ def test_position_without_heads_survives_rotation() -> None:
     save("app.log", b"one\ntwo\n")
     _, position = next(connectors.files("logs")(None))
     stored = {
-        number: {name: log[name] for name in ("path", "inode", "marks")} for number, log in position.items()
+        number: {name: log[name] for name in ("path", "inode", "marks")}
+        for number, log in position.items()
+        if number.isdecimal()
     }
     save("app.log.1.gz", gzip.compress(b"one\ntwo\nthree\n"))
     save("app.log", b"four\n", modified=1.1e9)

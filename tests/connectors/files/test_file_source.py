@@ -13,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors
+from streamlog.connectors.files import file_source
 from streamlog.errors import ConfigError
 from tests.connectors.conftest import run_and_kill, values
 
@@ -477,3 +478,52 @@ def test_content_identifies_a_log_under_an_unrelated_name(logs: Path, copy, capl
     assert copy() == lines(10, 11)
     [message] = caplog.messages
     assert "monday.gz begins with the 320 bytes" in message
+
+
+@pytest.mark.parametrize("has_successor", [True, False])
+@pytest.mark.parametrize(
+    ("pattern", "rotated"),
+    [("*/*.log", "b.log.1"), ("x/*.log", "b.1.log.gz"), ("x/b.log", "b.log.1"), ("**/b.log", "b.log-2")],
+)
+def test_new_log_is_rotated_while_the_source_is_stopped(logs: Path, copy, pattern, rotated, has_successor):
+    (logs / "x").mkdir()
+    append(logs / "x" / "b.log.9", b"from before the first run\n")
+    mark_as_oldest(logs / "x" / "b.log.9")
+    assert copy(pattern) == []
+    append(logs / "x" / "c.txt.1", b"another log\n")
+    append(logs / "x" / rotated, gzip.compress(b"one\n") if rotated.endswith(".gz") else b"one\n")
+    mark_as_growing(logs / "x" / rotated)
+    if has_successor:
+        append(logs / "x" / "b.log", b"two\n")
+    assert sorted(copy(pattern)) == [b"one", b"two"][: 1 + has_successor]
+    assert copy(pattern) == []
+
+
+@pytest.mark.parametrize("name", ["app-%d.log", "app_00%d.log", "app-01-05-2026-%d.log"])
+def test_numbered_names_count_once_a_log_has_moved_to_one(logs: Path, copy, name: str) -> None:
+    for path, content in (("app.log", b"a\n"), (name % 0, b"from before the first run\n")):
+        append(logs / path, content)
+        mark_as_oldest(logs / path)
+    assert copy("app.log") == [b"a"]
+    (logs / "app.log").rename(logs / (name % 1))
+    for path, content in ((name % 2, b"b\n"), ("app.log", b"c\n")):
+        append(logs / path, content)
+        os.utime(logs / path, (4e9 + content[0],) * 2)
+    assert copy("app.log") == [b"b", b"c"]
+    assert copy("app.log") == []
+
+
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_last_line_of_a_rotated_file_is_read_or_reported(logs: Path, copy, monkeypatch, caplog, is_deleted):
+    monkeypatch.setattr(file_source, "FINISHED_MS", 10**9)
+    append(logs / "a.log", b"a\nb")
+    mark_as_oldest(logs / "a.log")
+    assert copy("*.log") == [b"a"]
+    (logs / "a.log").rename(logs / "a.log.1")
+    append(logs / "a.log", b"c\nd")
+    assert copy("*.log") == [b"c"]  # the writer may not have noticed the rotation yet
+    if is_deleted:
+        (logs / "a.log.1").unlink()
+    monkeypatch.setattr(file_source, "FINISHED_MS", 0)
+    assert copy("*.log") == ([] if is_deleted else [b"b"])
+    assert caplog.text.count("the incomplete line after byte 2 is lost") == is_deleted
