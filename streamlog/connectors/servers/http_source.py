@@ -18,11 +18,13 @@ Not implemented: pagination by page number; responses that are neither JSON nor 
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from datetime import timedelta
 from json import detect_encoding
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 import msgspec
@@ -45,11 +47,18 @@ EMPTY_CURSOR_PAGES_MAX: Final = 10
 REFETCH_MS: Final = 3_600_000
 """The longest time for which a 304 is trusted. A full page does not change when a second page appears."""
 NO_CONTENT: Final = frozenset({204, 205})
-JSON_LINES: Final = frozenset({"application/x-ndjson", "application/ndjson", "application/jsonl"})
+JSON_LINES: Final = re.compile("ndjson|json-?l(ines)?$")
+"""The media types of JSON Lines. A response of another type is read as JSON Lines if it is not one document."""
+UNTYPED: Final = ("text/plain", "application/octet-stream")
 VALIDATORS: Final = {"etag": "if-none-match", "modified": "if-modified-since"}
 """The request header for each validator in the position."""
 
 _raw = msgspec.json.Decoder(msgspec.Raw).decode
+
+
+class _Page(NamedTuple):
+    response: Response
+    items: list[msgspec.Raw]
 
 
 def http(
@@ -123,6 +132,8 @@ class HttpSource:
         self._clock = SystemClock()
         self._warnings: set[str] = set()
         self._checked_paths: set[str] = set()
+        self._cursor_follows_links = False
+        """Whether the cursor is known to lead to the same items as the `Link` header."""
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
@@ -169,28 +180,49 @@ class HttpSource:
         validators = _validators(response)
         # Earlier releases stored the first page's validators, but neither `fetched_ms` nor digests of pages.
         is_written = bool(previous) and "fetched_ms" not in state and previous == validators
-        requested = {self._client.target}
-        empty_pages = 0
-        while True:
-            items, content = self._items_in(response)
-            if not self._ids and _validators(response):
-                is_written = not seen.add(digest(response.target.encode() + response.body)) or is_written
+        count = 0
+        for page, items in self._linked_pages(self._client.target, response, self._client.target):
+            count += 1
+            if not self._ids and _validators(page):
+                is_written = not seen.add(digest(page.target.encode() + page.body)) or is_written
             yield [] if is_written and not self._ids else self._records(items, seen)
             is_written = False
-            empty_pages = 0 if items else empty_pages + 1
-            target = self._next_target(response, content)
-            if target is None or target in requested:
-                break
-            if empty_pages >= EMPTY_PAGES_MAX:
-                self._warn(f"stopped paging after {EMPTY_PAGES_MAX} consecutive empty pages")
-                break
-            requested.add(target)
-            response = self._get(target, {})
         seen.prune(keep_unlisted=bool(self._ids))
         for name in (*VALIDATORS, "fetched_ms"):
             state.pop(name, None)
-        if len(requested) == 1 and validators and _is_reliable(response):
+        if count == 1 and validators and _is_reliable(response):
             state.update(validators, fetched_ms=self._clock.wall_ms())
+
+    def _linked_pages(self, first: str, response: Response, target: str) -> Iterator[_Page]:
+        """Yield the response to `target` and the pages that follow it, in a list that begins at `first`.
+
+        A later page may link to itself, because it is the last one or because the server keeps the position
+        (a scroll). It is requested again for as long as it has other items.
+        """
+        requested, empty_pages = {first, target}, 0
+        listed: set[str] = set()  # the items of the current target
+        while True:
+            items, content = self._items_in(response)
+            if listed and listed.issuperset(map(self._identity, items)):
+                return
+            if listed and not self._ids:
+                self._warn("stopped paging at a changing page that links to itself; set id= to follow it")
+                return
+            yield _Page(response, items)
+            empty_pages = 0 if items else empty_pages + 1
+            link = self._next_target(response, content)
+            is_repeated = link == target != first and bool(items)
+            if link is None or (link in requested and not is_repeated):
+                return
+            if empty_pages >= EMPTY_PAGES_MAX:
+                self._warn(f"stopped paging after {EMPTY_PAGES_MAX} consecutive empty pages")
+                return
+            if is_repeated:
+                listed.update(map(self._identity, items))
+            else:
+                listed.clear()
+            requested.add(target := link)
+            response = self._get(target, {})
 
     def _next_target(self, response: Response, content: msgspec.Raw | None) -> str | None:
         """Return the target of the next page, or `None` if there is none."""
@@ -199,7 +231,7 @@ class HttpSource:
             link = next_link(response.headers)
         elif content is not None:
             self._check_path(self._next_page, [content], "next_page finds no page after the first")
-            link = scalar(json_at(content, self._next_page))
+            link = _continuation(content, self._next_page)
         return None if link in (None, "", "false") else self._client.resolve(str(link), response.target)
 
     # -- pages with a cursor ---------------------------------------------------------------------------------
@@ -212,21 +244,49 @@ class HttpSource:
             target := self._cursor_target(state)
         ) not in requested and empty_pages < EMPTY_CURSOR_PAGES_MAX:
             requested.add(target)
-            items, content = self._items_in(self._get(target, {}))
+            response = self._get(target, {})
+            items, content = self._items_in(response)
             if content is None:
                 return
             empty_pages = 0 if items else empty_pages + 1
-            values = {name: scalar(json_at(content, path)) for name, path in self._cursor.items()}
-            found = {name: value for name, value in values.items() if value not in (None, "")}
+            values = {name: _continuation(content, path) for name, path in self._cursor.items()}
+            found = {name: value for name, value in values.items() if value is not None}
+            cursor = {**state.get("cursor", {}), **found}
+            for page in self._skipped_pages(_Page(response, items), self._cursor_target({"cursor": cursor})):
+                yield self._new_records(items, seen, target)  # the cursor moves only after the last page
+                items, target = page.items, page.response.target
             if found:
-                state["cursor"] = {**state.get("cursor", {}), **found}
+                state["cursor"] = cursor
             elif items and "cursor" not in state:
                 paths = ", ".join(map(repr, self._cursor.values()))
                 self._warn(f"the cursor cannot advance, because {summary(content)} has no value at {paths}")
             # The last page often has no new cursor, so the next poll fetches its items again.
-            records = self._records(items if self._ids else _unseen(items, seen, target), seen)
+            records = self._new_records(items, seen, target)
             seen.prune(keep_unlisted=bool(self._ids))
             yield records
+
+    def _new_records(self, items: list[msgspec.Raw], seen: SeenItems, target: str) -> list[Record]:
+        return self._records(items if self._ids else _unseen(items, seen, target), seen)
+
+    def _skipped_pages(self, page: _Page, next_target: str) -> Iterator[_Page]:
+        """Yield the pages that a page links to, if the cursor skips them, as when the newest items come first."""
+        if self._cursor_follows_links or not page.items:
+            return
+        try:
+            link = self._next_target(page.response, None)
+            if link in (None, next_target, page.response.target):
+                return
+            linked = self._get(str(link), {})
+        except ConnectorError as error:
+            self._warn(f"only the cursor is followed, not the Link header, so items may be missing: {error}")
+            return
+        others = set(map(self._identity, self._items_in(linked)[0])) - set(map(self._identity, page.items))
+        if others and not others.isdisjoint(
+            map(self._identity, self._items_in(self._get(next_target, {}))[0])
+        ):
+            self._cursor_follows_links = True
+        else:
+            yield from self._linked_pages(page.response.target, linked, str(link))
 
     def _cursor_target(self, state: Mapping[str, Any]) -> str:
         """Return the configured request target with the stored cursor, if any, applied."""
@@ -252,7 +312,7 @@ class HttpSource:
         if response.status in NO_CONTENT:
             return [], None
         try:
-            content = _raw(_json_body(response))
+            content = _json_body(response)
         except (msgspec.DecodeError, UnicodeError, RecursionError):
             start = response.body[:60].decode("utf-8", "replace")
             raise AwayError(f"{self._client.origin} responded with invalid JSON: {start!r}") from None
@@ -274,9 +334,23 @@ class HttpSource:
             key = scalar(values[0])
             if key is None:
                 raise ConnectorError(f"an item has no ID: there is no {self._ids[0]!r} in {summary(item)}")
-            if seen.add(digest(b"\n".join(b"" if value is None else bytes(value) for value in values))):
+            if seen.add(_digest_of(values)):
                 records.append(Record(key=str(key).encode(), value=bytes(item)))
         return records
+
+    def _identity(self, item: msgspec.Raw) -> str:
+        """Return a digest of an item's ID, or else of the whole item."""
+        return _digest_of([json_at(item, path) for path in self._ids] or [item])
+
+
+def _digest_of(values: Iterable[msgspec.Raw | None]) -> str:
+    return digest(b"\n".join(b"" if value is None else bytes(value) for value in values))
+
+
+def _continuation(content: msgspec.Raw, path: str) -> Any:
+    """Return the link or cursor at a path, or `None` if its value means that there is none."""
+    found = json_at(content, path)
+    return None if found is None or bytes(found) in (b"false", b'""', b"[]", b"{}") else scalar(found)
 
 
 def _unseen(items: list[msgspec.Raw], seen: SeenItems, target: str) -> list[msgspec.Raw]:
@@ -301,7 +375,7 @@ def _is_reliable(response: Response) -> bool:
     return "etag" in response.headers or modified_ms is None or sent_ms is None or modified_ms < sent_ms
 
 
-def _json_body(response: Response) -> bytes:
+def _json_body(response: Response) -> msgspec.Raw:
     """Return the body as one UTF-8 JSON document. The lines of JSON Lines become an array."""
     try:
         text = response.body.decode(detect_encoding(response.body))
@@ -311,6 +385,12 @@ def _json_body(response: Response) -> bytes:
             text = response.body.decode(charset)
         except LookupError:
             raise UnicodeError(charset) from None
-    if media_type(response.headers) in JSON_LINES:
-        text = "[" + ",".join(line for line in text.split("\n") if line.strip()) + "]"
-    return text.encode()
+    kind = media_type(response.headers)
+    if not JSON_LINES.search(kind):
+        if not text.strip() and kind not in UNTYPED:
+            raise msgspec.DecodeError("the body is empty")
+        with suppress(msgspec.DecodeError):
+            return _raw(text.encode())
+    return msgspec.Raw(
+        msgspec.json.encode([_raw(line.encode()) for line in text.split("\n") if line.strip()])
+    )

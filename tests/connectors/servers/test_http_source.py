@@ -6,6 +6,7 @@ import gzip
 import json
 from hashlib import blake2b
 from typing import Any
+from urllib.parse import parse_qsl
 
 import pytest
 
@@ -368,3 +369,55 @@ def test_link_header_spellings(link) -> None:
 def test_successful_responses(status: int, content_type: str, body: bytes, expected) -> None:
     with serving(lambda request: (status, {"content-type": content_type}, body)) as server:
         assert polled(connectors.http(server.url), None)[0] == expected
+
+
+@pytest.mark.parametrize("id", ["id", None])
+@pytest.mark.parametrize("is_newest_first", [True, False])
+def test_cursor_with_link_header_reads_each_page_once(cluster, id, is_newest_first: bool) -> None:
+    ids, failures = [1, 2, 3, 4, 5], [(503, {}, b"")] * is_newest_first
+
+    def answer(request: Request) -> Answer:
+        query = {name: int(value) for name, value in parse_qsl(request.target.partition("?")[2])}
+        since, start = query.get("since", 0), query.get("start", 0)
+        if start == 4 and failures:
+            return failures.pop()
+        rest = sorted((number for number in ids if number > since), reverse=is_newest_first)[start:]
+        link = {"link": f'</?since={since}&start={start + 2}>; rel="next"'} if len(rest) > 2 else {}
+        return answering([{"id": number} for number in rest[:2]], **link)(request)
+
+    options = {"id": id, "cursor": {"since": "0.id" if is_newest_first else "-1.id"}}
+    with serving(answer) as server:
+        if failures:
+            with pytest.raises(ConnectorError, match="503"):
+                rounds(cluster, server.url, **options)
+        rounds(cluster, server.url, **options)
+        ids += [6, 7, 8]
+        assert sorted(json.loads(value)["id"] for value in rounds(cluster, server.url, 2, **options)) == ids
+
+
+@pytest.mark.parametrize(("id", "last", "count"), [("id", 4, 4), (None, 2, 2), (None, 4, 2)])
+def test_page_that_links_to_itself(cluster, caplog, id, last: int, count: int) -> None:
+    def answer(request: Request) -> Answer:
+        return answering([{"id": min(len(server.requests), last)}], link='</?scroll=a>; rel="next"')(request)
+
+    with serving(answer) as server:
+        assert [json.loads(value)["id"] for value in rounds(cluster, server.url, id=id)] == [1, 2, 3, 4][
+            :count
+        ]
+    assert ("set id=" in caplog.text) == (count < last)
+
+
+@pytest.mark.parametrize("kind", ["text/plain", "application/json", "application/x-jsonlines"])
+def test_json_lines_of_any_content_type(cluster, kind: str) -> None:
+    with serving(lambda request: (200, {"content-type": kind}, b'{"a": 1}\r\n\n[2]\n')) as server:
+        assert rounds(cluster, server.url) == [b'{"a": 1}', b"[2]"]
+        server.answer = lambda request: (200, {"content-type": kind}, b'{"a": 1\n"b": 2}')
+        with pytest.raises(ConnectorError, match="invalid JSON"):
+            rounds(cluster, server.url)
+
+
+@pytest.mark.parametrize("end", [False, {}])
+def test_false_or_empty_cursor_is_not_sent(cluster, end: object) -> None:
+    pages = {"/": {"items": [1], "next": "a"}, "/?after=a": {"items": [2], "next": end}}
+    with serving(lambda request: answering(pages[request.target])(request)) as server:
+        assert rounds(cluster, server.url, 2, items="items", cursor={"after": "next"}) == [b"1", b"2"]
