@@ -22,6 +22,8 @@ from math import isfinite
 from typing import Any, Final
 from uuid import UUID
 
+import msgspec
+
 from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
 from streamlog.values.times import in_utc, time_of, timestamp_of
@@ -31,6 +33,7 @@ Converter = Callable[[Any], Any]
 INT64_LIMIT: Final = 2**63
 
 _INTEGER_BITS: Final = {"TINYINT": 8, "SMALLINT": 16, "MEDIUMINT": 24, "INTEGER": 32}
+_MYSQL_TEXT_BYTES: Final = {"TINYTEXT": 2**8 - 1, "TEXT": 2**16 - 1, "MEDIUMTEXT": 2**24 - 1}
 _NUMBER: Final = re.compile(r"(?!-?[1-9][0-9]{0,2}\.[0-9]{3}$)-?(0|[1-9][0-9]*)(\.[0-9]+)?")
 """A string that is unambiguously a number. `007` may be an identifier, and `1.234` may be an integer."""
 _BEYOND_PYTHON: Final = re.compile(
@@ -70,6 +73,11 @@ def is_parsed_type(sa: Any, kind: Any) -> bool:
     return is_number_type(sa, kind) or isinstance(kind, (sa.Boolean, sa.Date, sa.DateTime, sa.Time, AnyValue))
 
 
+def is_money(kind: Any) -> bool:
+    """Return whether a column type is PostgreSQL's `money`."""
+    return type(kind).__name__ == "MONEY"
+
+
 class AnyValue:
     """The type of a SQLite column that holds strings as well as numbers: a widened one, or one such as `UUID`."""
 
@@ -89,7 +97,7 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
     if isinstance(kind, AnyValue):
         return partial(_sqlite_value, partial(_double, False) if kind.is_real else _sqlite_number)
     if isinstance(kind, sa.JSON):
-        return _unchanged
+        return _sqlite_json if dialect == "sqlite" else _unchanged
     if isinstance(kind, sa.Enum):
         return partial(_one_of, kind.enums)
     if dialect == "mysql" and (special := _mysql_converter(kind)):
@@ -122,12 +130,9 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return partial(_matching, f"[01]{{{'0,' if kind.varying else ''}{kind.length or ''}}}")
     if type(kind).__name__ == "CIDR":  # 5 would be 5.0.0.0/8
         return partial(_matching, ".*")
-    return _date_range if re.fullmatch(r"(DATE|TS|TSTZ)(MULTI)?RANGE", type(kind).__name__) else _scalar
-
-
-def key_converter(convert: Converter) -> Converter:
-    """Adapt a converter to a key column. A type that the database parses compares with strings, not numbers."""
-    return (lambda value: _text(convert(value))) if convert in (_scalar, _date_range) else convert
+    if is_money(kind):
+        return partial(_money, getattr(kind, "scale", 2))
+    return _date_range if re.fullmatch(r"(DATE|TS|TSTZ)(MULTI)?RANGE", type(kind).__name__) else _literal
 
 
 def _mysql_converter(kind: Any) -> Converter | None:
@@ -141,6 +146,10 @@ def _mysql_converter(kind: Any) -> Converter | None:
             return partial(_subset, set(kind.values))
         case "TIME":
             return _mysql_time
+        case "TINYTEXT" | "TEXT" | "MEDIUMTEXT" as name:
+            return partial(_bounded_bytes, _MYSQL_TEXT_BYTES[name], getattr(kind, "charset", None) or "utf8")
+        case "BINARY":  # a key matches only with its padding
+            return lambda value: _bytes(value).ljust(kind.length or 1, b"\0")
     return None
 
 
@@ -182,6 +191,22 @@ def _sqlite_untyped(value: Any) -> Any:
     return value if isinstance(_scalar(value), (str, bool)) else _sqlite_number(value)
 
 
+def _sqlite_json(value: Any) -> Any:
+    """Reject a number that would be rounded, because a JSON column has numeric affinity."""
+    if type(value) in (int, Decimal):
+        _sqlite_number(value)
+    return value
+
+
+def mariadb_json(value: Any) -> str:
+    """Serialize a value. MariaDB returns JSON as text, so a string that holds a document counts as one."""
+    if isinstance(value, str) and value.lstrip().startswith(("{", "[", '"')):
+        with suppress(msgspec.DecodeError):
+            msgspec.json.decode(value, type=msgspec.Raw)
+            return value
+    return json_text(value)
+
+
 def _unchanged(value: Any) -> Any:
     return value
 
@@ -192,6 +217,11 @@ def _scalar(value: Any) -> Any:
     return value
 
 
+def _literal(value: Any) -> str:
+    """Return text for the database to parse. A number would keep its own type, except in a bulk load."""
+    return _text(_scalar(value))
+
+
 def _text(value: Any) -> str:
     return value if isinstance(value, str) else json_text(value)
 
@@ -199,6 +229,14 @@ def _text(value: Any) -> str:
 def _bounded_text(length: int, value: Any) -> str:
     text = _text(value)
     if len(text) > length and text[length:].strip(" "):  # SQL discards excess trailing spaces
+        raise ValueError
+    return text
+
+
+def _bounded_bytes(size: int, charset: str, value: Any) -> str:
+    """Limit the size of a string. In other character sets than UTF-8, the database makes the exact check."""
+    text = _text(value)
+    if len(text.encode() if charset.startswith("utf8") else text) > size:
         raise ValueError
     return text
 
@@ -319,6 +357,14 @@ def _fixed(context: Context, unit: Decimal, holds_nan: bool, value: Any) -> Deci
     raise ValueError
 
 
+def _money(scale: int, value: Any) -> Decimal | str:
+    if isinstance(value, str) and not _NUMBER.fullmatch(value):  # in the server's format, such as $1,000.50
+        if scale and re.search(rf"\.\d{{{scale}}}\d*[1-9]\d*\D*$", value):
+            raise ValueError
+        return value
+    return _fixed(Context(19), Decimal(1).scaleb(-scale), False, value)
+
+
 def _sqlite_number(value: Any) -> int | float:
     if type(value) is int and -INT64_LIMIT <= value < INT64_LIMIT:
         return value
@@ -367,7 +413,7 @@ def _timestamptz(value: Any) -> date | str:
 def _date_range(value: Any) -> Any:
     if isinstance(value, str) and _UNCLEAR_BOUND.search(value):
         raise ValueError
-    return _scalar(value)
+    return _literal(value)
 
 
 def _date(value: Any) -> date:

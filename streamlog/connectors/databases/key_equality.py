@@ -10,9 +10,10 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from streamlog.connectors.databases.column_values import json_text
+from streamlog.connectors.databases.column_values import is_money, json_text
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import Fields
+from streamlog.connectors.databases.sqlite_keys import as_integer
 
 _POSTGRESQL_TYPE: Final = """
 SELECT format_type(atttypid, atttypmod),
@@ -49,6 +50,8 @@ class KeyEquality:
             column = table.columns[name]
             if database.dialect == "sqlite":
                 fold = _SQLITE_COLLATIONS.get((collation or "").upper())
+                if fold is None and isinstance(column.type, database.sa.types.NullType):
+                    fold = as_integer
                 weigh: _Weigh | None = None if fold is None else partial(_folded, fold)
             elif database.dialect == "mysql":
                 weigh = _mysql_weigher(database, connection, column)
@@ -64,7 +67,9 @@ class KeyEquality:
         sa, conditions = self._sa, []
         for index, (name, collation) in enumerate(self._keys.items()):
             column = self._table.columns[name]
-            if column.type is not without_domains(column.type):  # SQLAlchemy has no operators for a domain
+            if hasattr(column.type, "data_type") or is_money(
+                column.type
+            ):  # SQLAlchemy has no operators for them
                 column = sa.type_coerce(column, sa.types.NullType())
             value = sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
             if name in self.casts:
@@ -130,7 +135,7 @@ def _postgresql_cast(database: Database, connection: Any, column: Any) -> Any:
     sa, base = database.sa, without_domains(column.type)
     if isinstance(base, sa.Enum) and base is not column.type:
         return sa.literal_column(base.compile(dialect=database.engine.dialect))
-    if isinstance(base, (sa.JSON, sa.ARRAY, sa.types.NullType)):  # including composite types
+    if isinstance(base, (sa.JSON, sa.ARRAY, sa.types.NullType)) or is_money(base):  # NullType: a composite
         return sa.literal_column(postgresql_type(database, connection, column)[0])
     return None
 

@@ -60,9 +60,12 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
     """
     truncations: dict[Target, Change] = {}
     latest: dict[Target, dict[object, Change]] = defaultdict(dict)
+    has_cascaded = False  # change data capture has its own records for cascaded changes
     for change in changes:
         rows = latest[change.target]
-        if change.operation == MOVE:
+        if change.operation == DELETE:
+            has_cascaded = has_cascaded or (change.target.deletes_cascade and not is_captured(change.record))
+        elif change.operation == MOVE or (has_cascaded and change.target.foreign_keys):
             return None
         if change.operation == TRUNCATE:
             truncations[change.target] = change

@@ -80,6 +80,7 @@ class RowIdentity:
                 self._warn_of_fields(target, "keys", problem, "all tombstones")
         changes = []
         keys = target.equality.keys_of([row for _, row, _ in rows])
+        self._adopt_stored_rows(target, [(entry, row) for entry, row, _ in rows], keys)
         for (entry, row, needs_key), row_key in zip(rows, keys, strict=True):
             try:
                 if needs_key and is_by_fields:
@@ -105,7 +106,9 @@ class RowIdentity:
                 if None not in map(row.get, target.keys) and (key := self._key_in_doubt(target, entry, row)):
                     doubts.append((entry, row, key))
         for entry, key in _contradicted(target, doubts):
-            matches = target.equality.matches(target.row_of(entry))
+            row = target.row_of(entry)
+            self._adopt_stored_rows(target, [(entry, row)], [True])
+            matches = target.equality.matches(row)
             with suppress(ValueError), self._database.transaction() as connection:
                 if connection.scalar(self._database.sa.select(1).where(*matches).limit(1)):
                     self._warn_of_fields(target, "keys", _difference(entry, key), "all tombstones")
@@ -204,6 +207,37 @@ class RowIdentity:
             entry.key = next((spelling for spelling in spellings if spelling in stored), own)
             if isinstance(entry.key, str):
                 stored.add(entry.key)
+
+    def _adopt_stored_rows(
+        self, target: Target, rows: list[tuple[RowEntry, Fields]], keys: list[object | None]
+    ) -> None:
+        """Give rows the key that a SQLite table has in another spelling, or that the batch has first."""
+        if not target.spellings:
+            return
+        sa, columns = self._database.sa, target.table.columns
+        query = sa.select(*(columns[name] for name in target.spellings)).where(
+            *(
+                columns[name].in_(sa.bindparam(f"k{at}", expanding=True))
+                for at, name in enumerate(target.keys)
+            )
+        )
+        chosen: dict[object, Fields] = {}
+        with self._database.transaction() as connection:
+            for (entry, row), key in zip(rows, keys, strict=True):
+                if key is not None and key not in chosen:
+                    given = {**key_fields(target, entry), **target.by_column(entry.fields or {})}
+                    choices = {name: [row[name]] for name in target.keys}
+                    for name, spellings in target.spellings.items():
+                        choices[name] = spellings(row[name]) + [given[name]] * isinstance(
+                            given.get(name), str
+                        )
+                    found = connection.execute(
+                        query, {f"k{at}": some for at, some in enumerate(choices.values())}
+                    )
+                    own, stored = tuple(map(row.get, target.spellings)), list(map(tuple, found))
+                    values = stored[0] if stored and own not in stored else own
+                    chosen[key] = dict(zip(target.spellings, values, strict=True))
+                row.update(chosen.get(key, {}))
 
     def _warn_of_fields(self, target: Target, kind: str, problem: str, rejected: str) -> None:
         self._warn(

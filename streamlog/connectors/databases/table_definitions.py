@@ -318,7 +318,8 @@ class TableDefinitions:
     def _longer_strings(self, column: Any, values: list[Any]) -> Iterator[Any]:
         """Yield string types. MySQL's TEXT cannot have a plain default, or be indexed in full."""
         is_indexed = column.primary_key or any(column.name in index.columns for index in column.table.indexes)
-        if self._database.dialect != "mysql" or (column.server_default is None and not is_indexed):
+        is_text = type(column.type).__name__.endswith("TEXT")
+        if self._database.dialect != "mysql" or is_text or (column.server_default is None and not is_indexed):
             yield self._text()
             return
         limit = mysql.KEY_CHARACTERS_MAX if is_indexed else _MYSQL_VARCHAR_MAX

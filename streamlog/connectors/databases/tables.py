@@ -11,27 +11,36 @@ from streamlog.connectors.databases.column_values import (
     AnyValue,
     Converter,
     converter_for,
+    is_money,
     is_number_type,
     is_parsed_type,
     json_text,
-    key_converter,
+    mariadb_json,
     with_precision,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
 from streamlog.connectors.databases.key_equality import KeyEquality, without_domains
 from streamlog.connectors.databases.row_shapes import shape_of
+from streamlog.connectors.databases.sqlite_keys import (
+    Spellings,
+    temporal_spellings,
+    temporal_text,
+    untyped_spellings,
+)
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.errors import ConnectorError
 
 INFERRED: Final = "streamlog_inferred_types"
 """The marker of a table that the sink created: its comment, or the name of a constraint on SQLite."""
 
-_IS_REFERENCED: Final = {
-    "postgresql": "SELECT 1 FROM pg_constraint WHERE confrelid = CAST(:qualified AS regclass) LIMIT 1",
-    "mysql": "SELECT 1 FROM information_schema.referential_constraints WHERE referenced_table_name = :name "
-    "AND unique_constraint_schema = COALESCE(:schema, DATABASE()) LIMIT 1",
+_REFERENCES: Final = {
+    "postgresql": "SELECT confdeltype NOT IN ('a', 'r') FROM pg_constraint "
+    "WHERE confrelid = CAST(:qualified AS regclass)",
+    "mysql": "SELECT delete_rule NOT IN ('NO ACTION', 'RESTRICT') FROM information_schema.referential_constraints "
+    "WHERE referenced_table_name = :name AND unique_constraint_schema = COALESCE(:schema, DATABASE())",
 }
+"""For each foreign key that references a table, whether a delete changes the referencing rows."""
 _UNIQUE_INDEXES: Final = {
     "postgresql": "SELECT indexrelid, attname, NULL FROM pg_index LEFT JOIN pg_attribute ON attrelid = indrelid "
     "AND attnum = ANY ((CAST(indkey AS int2[]))[0 : indnkeyatts - 1]) WHERE indrelid = CAST(:qualified AS regclass) "
@@ -43,7 +52,13 @@ _UNIQUE_INDEXES: Final = {
 }
 """The index, name and collation of each column in a unique index. An expression or a prefix has no name."""
 _SQLITE_OTHER_TYPES: Final = (
-    "SELECT name FROM pragma_table_info(:name) WHERE type NOT LIKE 'NUM%' AND type NOT LIKE 'DEC%'"
+    "SELECT name, upper(type) FROM pragma_table_info(:name) "
+    "WHERE type NOT LIKE 'NUM%' AND type NOT LIKE 'DEC%'"
+)
+_SQLITE_IS_STRICT: Final = "SELECT strict FROM pragma_table_list(:name)"
+_MARIADB_CHECKS: Final = (
+    "SELECT check_clause FROM information_schema.check_constraints "
+    "WHERE constraint_schema = COALESCE(:schema, DATABASE()) AND table_name = :name"
 )
 _TRANSACTIONAL_ENGINES: Final = ("innodb", "rocksdb", "ndbcluster")
 
@@ -85,9 +100,9 @@ class Target:
         self.types: dict[str, Any] = {
             str(column.name): _base_type(sa, column.type) for column in table.columns
         }
-        if database.dialect == "sqlite":  # SQLAlchemy reads an unknown type, such as UUID, as NUMERIC
-            others = connection.scalars(sa.text(_SQLITE_OTHER_TYPES), names)
-            self.types.update({one: AnyValue() for one in others if type(self.types.get(one)) is sa.NUMERIC})
+        self._json_texts: set[str] = set()
+        """MariaDB's JSON columns, which are text with a check."""
+        self._correct_types(database, connection, names)
         self.types.update(widened or {})
         self.is_inferred = has_marker(table, INFERRED)
         """Whether the sink chose the column types."""
@@ -100,10 +115,11 @@ class Target:
             self._by_case[self._fold(column)] = None if self._fold(column) in self._by_case else column
         self._choose_keys(database, connection, names, key)
         self.foreign_keys: list[dict[str, Any]] = []
-        self.is_referenced = False
+        references = []
         if database.dialect != "sqlite":  # SQLite does not enforce foreign keys by default
             self.foreign_keys = sa.inspect(connection).get_foreign_keys(name.name, name.schema)
-            self.is_referenced = bool(connection.scalar(sa.text(_IS_REFERENCED[database.dialect]), names))
+            references = connection.scalars(sa.text(_REFERENCES[database.dialect]), names).all()
+        self.is_referenced, self.deletes_cascade = bool(references), any(references)
         engine = table.kwargs.get(f"{database.engine.dialect.name}_engine")
         if engine and engine.lower() not in _TRANSACTIONAL_ENGINES:
             raise ConnectorError(
@@ -122,6 +138,48 @@ class Target:
             if database.dialect == "postgresql":  # LIKE needs a deterministic collation
                 text = sa.cast(text, sa.Text).collate("C")
             self.has_quoted_keys = bool(connection.scalar(sa.select(1).where(text.like('"%')).limit(1)))
+
+    def _correct_types(self, database: Database, connection: Any, names: Fields) -> None:
+        """Read what SQLAlchemy does not reflect about the column types."""
+        sa, dialect = database.sa, database.engine.dialect
+        if database.dialect == "sqlite":  # it reads an unknown type, such as UUID, as NUMERIC
+            for name, declared in connection.execute(sa.text(_SQLITE_OTHER_TYPES), names).all():
+                if type(self.types.get(name)) is sa.NUMERIC:
+                    self.types[name] = AnyValue()
+                    may_be_untyped = declared == "ANY" and dialect.server_version_info >= (3, 37)
+                    if may_be_untyped and connection.scalar(sa.text(_SQLITE_IS_STRICT), names):
+                        self.types[name] = self.table.columns[name].type = sa.types.NullType()
+        if database.dialect == "mysql":
+            default = self.table.kwargs.get(f"{dialect.name}_default charset")
+            for kind in self.types.values():
+                if isinstance(kind, sa.String):
+                    kind.charset = getattr(kind, "charset", None) or default
+        if getattr(dialect, "is_mariadb", False):
+            checks = set(connection.scalars(sa.text(_MARIADB_CHECKS), names))
+            quoted = {name: (f"`{name}`", f'"{name}"') for name in self.types}
+            self._json_texts = {n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])}
+        for kind in filter(is_money, self.types.values()):
+            kind.scale = connection.scalar(sa.text("SELECT scale(CAST(CAST(0 AS money) AS numeric))"))
+
+    def _prepare_keys(self, database: Database) -> None:
+        """Make the converted key of a tombstone match the value that is stored."""
+        sa = database.sa
+        self.spellings: dict[str, Spellings] = {}
+        """The key columns of a SQLite table in which other programs may spell a key differently."""
+        for name in self.converters.keys() & self.keys:
+            kind = self.types[name]
+            digits = (kind.fsp or 0) if hasattr(kind, "fsp") else getattr(kind, "precision", None)
+            if isinstance(kind, sa.DateTime) and digits is not None:
+                is_rounded = not getattr(database.engine.dialect, "is_mariadb", False)
+                self.converters[name] = partial(with_precision, digits, is_rounded, self.converters[name])
+            if database.dialect != "sqlite" or self.is_inferred:
+                continue
+            if isinstance(kind, (sa.DateTime, sa.Date, sa.Time)):
+                self.converters[name] = partial(temporal_text, self.converters[name])
+                self.table.columns[name].type = sa.types.NullType()
+                self.spellings[name] = temporal_spellings
+            elif isinstance(kind, sa.types.NullType):
+                self.spellings[name] = untyped_spellings
 
     def _choose_keys(self, database: Database, connection: Any, names: Fields, key: str | None) -> None:
         """Choose the columns that identify a row: those that `key` names if they are unique, or the primary key."""
@@ -167,13 +225,17 @@ class Target:
             str(column.name): converter_for(sa, self.types[column.name], database.dialect)
             for column in writable
         }
-        for name in self.converters.keys() & self.keys:  # a tombstone must match the value that was stored
-            kind = self.types[name]
-            self.converters[name] = key_converter(self.converters[name])
-            digits = (kind.fsp or 0) if hasattr(kind, "fsp") else getattr(kind, "precision", None)
-            if isinstance(kind, sa.DateTime) and digits is not None:
-                is_rounded = not getattr(database.engine.dialect, "is_mariadb", False)
-                self.converters[name] = partial(with_precision, digits, is_rounded, self.converters[name])
+        self.converters.update(dict.fromkeys(self._json_texts & self.converters.keys(), mariadb_json))
+        self._prepare_keys(database)
+        self._generated = [
+            str(column.name)
+            for column in writable
+            if column.identity
+            or column.autoincrement is True
+            or (column.primary_key and column.server_default)
+            if not column.nullable
+        ]
+        """The columns for which null means that the database generates a value."""
         self.defaulted = [
             str(column.name)
             for column in writable
@@ -253,6 +315,9 @@ class Target:
     def row_of(self, entry: RowEntry) -> Fields:
         """Return the row that an entry's fields describe. Raise `ValueError` if they do not fit."""
         row = self.converted(entry.fields or {}, entry.cells)
+        for name in self._generated:
+            if row.get(name, True) is None:
+                del row[name]
         if self._origin:
             numbers = (entry.record.partition, entry.record.offset, entry.record.timestamp)
             row = {**{name: numbers[index] for name, index in self._origin}, **row}
@@ -271,7 +336,9 @@ def _base_type(sa: Any, kind: Any) -> Any:
         item := without_domains(base.item_type), (sa.Date, sa.DateTime)
     ):
         return sa.ARRAY(item)
-    is_converted = is_number_type(sa, base) or isinstance(base, (sa.Date, sa.DateTime, sa.Time))
+    is_converted = (
+        is_number_type(sa, base) or is_money(base) or isinstance(base, (sa.Date, sa.DateTime, sa.Time))
+    )
     return base if is_converted else _encoded_type(sa, kind)
 
 

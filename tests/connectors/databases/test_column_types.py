@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+import sqlite3
 from datetime import date, datetime
 from decimal import Decimal
 
@@ -10,7 +12,16 @@ import pytest
 from streamlog.errors import ConnectorError
 from streamlog.files.json_numbers import may_be_inexact
 from streamlog.values.numbers import is_exact
-from tests.connectors.databases.helpers import csv_row, dead_letters, export, run, send, send_records
+from tests.connectors.databases.helpers import (
+    csv_row,
+    dead_letters,
+    dialect_of,
+    export,
+    rejected,
+    run,
+    send,
+    send_records,
+)
 
 LONG = "12345678901234.1234567891"
 TYPES = {"id": "integer", "price": "double:,", "day": "date:dmy", "paid": "boolean", "at": "timestamptz"}
@@ -129,3 +140,24 @@ def test_csv_rows_do_not_alter_a_table_that_the_user_created(cluster, url: str) 
     send_records(cluster, "t", csv_row({"n": "double"}, n="1.5"))
     with pytest.raises(ConnectorError, match=r"does not hold 1\.5"):
         export(cluster, url, "t")
+
+
+def test_strings_and_long_numbers_in_a_json_column(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, j JSON)")
+    values = ["123", "hello", "[oops", {"a": 1}, 2**64 - 1]
+    send(cluster, "t", *((b"%d" % id, {"j": value}) for id, value in enumerate(values)))
+    is_sqlite = dialect_of(url) == "sqlite"
+    assert rejected(cluster, url) == [b"4"] * is_sqlite
+    stored = run(url, "SELECT CAST(j AS CHAR(30)) FROM t ORDER BY id")
+    assert [json.loads(text) for (text,) in stored] == values[: 5 - is_sqlite]
+
+
+@pytest.mark.skipif(sqlite3.sqlite_version_info < (3, 37), reason="STRICT tables need SQLite 3.37")
+def test_any_column_of_a_strict_table_keeps_strings(cluster, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/a.db"
+    run(url, "CREATE TABLE t (id ANY PRIMARY KEY, a ANY) STRICT")
+    send(cluster, "t", *((b"%d" % id, {"id": id, "a": a}) for id, a in enumerate(["12", "007", 1.5, 3])))
+    export(cluster, url, "t")
+    send(cluster, "t", (b"3", None))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(0, "12"), (1, "007"), (2, 1.5)]

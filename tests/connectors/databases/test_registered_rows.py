@@ -126,3 +126,28 @@ def test_offsets_are_converted_and_no_date_is_guessed(cluster, url: str) -> None
     export(cluster, url, "t", errors_deadletterqueue_topic_name="letters")
     assert [str(sold)[:19] for (sold,) in run(url, "SELECT sold FROM t")] == ["2026-01-05 08:00:00"] * 3
     assert [b"03/04" in letter.value for letter in dead_letters(cluster)] == [True]
+
+
+@pytest.mark.parametrize("is_composite", [True, False])
+def test_text_key_keeps_its_spelling_when_a_field_changes_its_type(cluster, url: str, is_composite) -> None:
+    run(
+        url,
+        f"CREATE TABLE t (id VARCHAR(20), region INT, n INT, PRIMARY KEY (id{', region' * is_composite}))",
+    )
+    rest = {"region": 1} if is_composite else {}
+
+    def key(type: str, id: float) -> bytes:
+        schema = record(field("id", type), *(field(name, "int") for name in rest))
+        return encoded(cluster, "t-key", schema, {"id": id, **rest})
+
+    send(cluster, "t", (key("int", 1), {"n": 1}), (key("int", 2), {"n": 2}))
+    export(cluster, url, "t")
+    send(
+        cluster,
+        "t",
+        (key("double", 1.0), {"n": 3}),
+        (key("double", 2.0), None),
+        (key("double", 2.5), {"n": 4}),
+    )
+    export(cluster, url, "t")
+    assert run(url, "SELECT id, n FROM t ORDER BY n") == [("1", 3), ("2.5", 4)]

@@ -194,3 +194,40 @@ def test_deleted_records_of_an_earlier_release_are_reported_once(cluster, url: s
     export(cluster, url, "t")
     export(cluster, url, "t")
     assert caplog.text.count("cannot check the keys") == 1
+
+
+def test_sqlite_key_matches_the_spellings_of_other_programs(cluster, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/a.db"
+    stored = ["2026-01-01 10:00:00", "2026-01-02T10:00:00.500Z", "2026-01-03", "2026-01-04T12:00:00+02:00"]
+    keys = ["2026-01-01T10:00:00Z", "2026-01-02 10:00:00.5", "2026-01-03 00:00:00", stored[3]]
+    run(url, "CREATE TABLE t (id, at TIMESTAMP, n INT, PRIMARY KEY (id, at))")
+    run(url, *(f"INSERT INTO t VALUES (7, '{at}', 0)" for at in stored))
+    send(cluster, "t", *((json.dumps({"id": "7", "at": at}).encode(), {"n": 1}) for at in keys))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY at") == [(7, at, 1) for at in stored]
+    send(cluster, "t", *((json.dumps({"id": 7, "at": at}).encode(), None) for at in keys[1:]))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(7, stored[0], 1)]
+
+
+def test_null_in_a_generated_key_is_generated(cluster, url: str) -> None:
+    kinds = {"sqlite": "INTEGER", "postgresql": "SERIAL", "mysql": "INT AUTO_INCREMENT"}
+    run(url, f"CREATE TABLE t (id {kinds[dialect_of(url)]} PRIMARY KEY, n INT)")
+    send(cluster, "t", (None, {"id": None, "n": 5}), (None, {"id": None}), (b"9", {"id": None, "n": 6}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 5), (2, None), (9, 6)]
+
+
+def test_omitted_column_is_null_unless_it_has_a_default(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, a INT, b INT DEFAULT 0)", "INSERT INTO t VALUES (1, 2, 3)")
+    send(cluster, "t", (b"1", {}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(1, None, 3)]
+
+
+def test_key_column_is_widened_only_on_postgresql(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT)")
+    send(cluster, "t", (None, {"id": 1.5, "n": 1}), (None, {"id": 2, "n": 2}))
+    is_widened = dialect_of(url) == "postgresql"
+    assert rejected(cluster, url, auto_evolve=True) == [None] * (not is_widened)
+    assert run(url, "SELECT id FROM t ORDER BY n") == [(1.5,)] * is_widened + [(2,)]

@@ -73,6 +73,17 @@ def test_key_is_rounded_for_tombstones_as_it_is_for_inserts(cluster, url: str) -
     assert run(url, "SELECT n FROM t") == [(2,)]
 
 
+def test_delete_cascades_before_a_later_write(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, up INT, FOREIGN KEY (up) REFERENCES t (id) ON DELETE CASCADE)",
+        "INSERT INTO t VALUES (1, NULL), (2, 1), (3, 2)",
+    )
+    send(cluster, "t", (b"1", None), (b"2", {"up": None}), (b"4", {"up": 1}))
+    assert rejected(cluster, url) == [b"4"]
+    assert run(url, "SELECT * FROM t") == [(2, None)]
+
+
 # -- PostgreSQL ----------------------------------------------------------------------------------------------
 
 
@@ -105,6 +116,7 @@ def test_tombstones_for_keys_of_any_type(cluster, url: str) -> None:
         "jsonb": [{"a": 1}, 5],
         "int[]": [[1], [1, 2], 5],
         "label": [5, "x"],
+        "money": [5, "$6.00", 1.005],
         "known_color": ["red", "blue", 5],
         "pair": ["(1,2)", "(1,3)", 5],
     }
@@ -204,6 +216,15 @@ def test_row_level_security_rejects_single_rows(cluster, url: str) -> None:
     send(cluster, "t", *((None, {"n": n}) for n in range(60)))  # enough for COPY, which the table forbids
     assert rejected(cluster, url.replace("tester", "limited")) == [None]
     assert run(url, "SELECT count(*) FROM t") == [(59,)]
+
+
+@only_postgresql
+@pytest.mark.parametrize("count", [1, 60])
+def test_numbers_for_money_and_interval_in_any_batch(cluster, url: str, count: int) -> None:
+    run(url, "CREATE TABLE t (m MONEY, i INTERVAL)")
+    send(cluster, "t", (None, {"m": 1.005}), (None, {"m": "$1.005"}), *[(None, {"m": 12, "i": 5})] * count)
+    assert rejected(cluster, url) == [None] * 2
+    assert run(url, "SELECT CAST(m AS NUMERIC), i FROM t") == [(12, timedelta(seconds=5))] * count
 
 
 @only_postgresql
@@ -341,6 +362,25 @@ def test_keys_with_the_same_indexed_prefix_do_not_share_a_row(cluster, url: str)
     send(cluster, "t", (b"abcde1", {"a": 1}), (b"abcde2", {"a": 2}))
     assert rejected(cluster, url) == [b"abcde2"]
     assert run(url, "SELECT * FROM t") == [("abcde1", 1)]
+
+
+@only_mariadb
+def test_short_binary_key_is_padded_and_json_text_is_a_document(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id BINARY(2) PRIMARY KEY, j JSON)", "INSERT INTO t (id) VALUES ('a'), ('b')")
+    send(cluster, "t", (b"YQ==", None), (b"Yg==", {"j": "[1]"}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(b"b\0", "[1]")]
+
+
+@only_mariadb
+def test_text_is_widened_when_its_bytes_do_not_fit(cluster, url: str) -> None:
+    columns = "a TINYTEXT CHARSET utf8mb4 DEFAULT 'x', b TEXT, c TINYTEXT, KEY (b(5))"
+    run(url, f"CREATE TABLE t (id INT PRIMARY KEY, {columns}) CHARSET latin1")
+    row = {"a": "é" * 128, "b": "x" * 2**16, "c": "é" * 255}
+    send(cluster, "t", (b"1", row))
+    export(cluster, url, "t", auto_evolve=True)
+    assert run(url, "SELECT a, b, c FROM t") == [tuple(row.values())]
+    assert re.findall(r"\w*text", definition(url)) == ["longtext", "longtext", "tinytext"]
 
 
 @only_mariadb
