@@ -22,6 +22,7 @@ from contextlib import contextmanager
 from functools import partial
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final, NamedTuple
+from zlib import crc32
 
 import msgspec
 
@@ -201,11 +202,11 @@ class _Reader:
             session.follow_time_zone(connection)
         finally:
             session.fixed_minutes = previous
-        hashes = [hash(row) for page in self._pages(connection, self._after) for row in page]
-        if not hashes:
+        checksums = [crc32(row[1]) for page in self._pages(connection, self._after) for row in page]
+        if not checksums:
             return None
         sides = (self._column < value, self._column > value)
-        return _Surroundings(sum(hashes), *(connection.scalar(self._query(count, side)) for side in sides))
+        return _Surroundings(sum(checksums), *(connection.scalar(self._query(count, side)) for side in sides))
 
     def end(self) -> Any:
         """Return the column's maximum value, or `None` if no value is greater than the position."""

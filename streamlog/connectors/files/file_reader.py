@@ -81,6 +81,7 @@ class FileReader:
         start: The position at which the pass began.
         position: The number of bytes consumed, counted from the beginning of the file.
         splits_lines: Whether each record is one unchanged line.
+        continues_line: Whether the pass began in the middle of a line.
     """
 
     def __init__(self, file: ListedFile, logs: Logs, number: str, rules: Rules, reports: Reports) -> None:
@@ -90,6 +91,7 @@ class FileReader:
         """Created once, because the garbage collector ignores records whose headers it has already seen."""
         self._rules = rules
         self.splits_lines = rules.split is lines
+        self.continues_line = False
         self._reports = reports
         self.start = self.position = last_mark(logs[number]).position
         self._head = b""
@@ -123,6 +125,7 @@ class FileReader:
                 self._before = file.read(MARK_BYTES)
             if digest(self._before) != last_mark(self._logs[self._number]).digest:
                 raise FileNotFoundError(f"{self._path} was truncated after the scan")
+            self.continues_line = not self._before.endswith(b"\n") and self.position > 0
             has_more = True
             while has_more:
                 # Double the buffer so that a long record is not rescanned many times.

@@ -382,6 +382,10 @@ class FileSource:
         for segment in reader.segments():
             if is_first and options.format != "csv":
                 self._check_first_line(path, segment.content, split is lines)
+            if reader.continues_line and not (options.complete or options.format):
+                self._reports.warn(
+                    path, "has grown after its last line was read without a newline, so that line is split"
+                )
             is_first = False
             yield segment
         self._reports.clear_file(path)

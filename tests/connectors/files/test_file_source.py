@@ -527,3 +527,6 @@ def test_last_line_of_a_rotated_file_is_read_or_reported(logs: Path, copy, monke
     monkeypatch.setattr(file_source, "FINISHED_MS", 0)
     assert copy("*.log") == ([] if is_deleted else [b"b"])
     assert caplog.text.count("the incomplete line after byte 2 is lost") == is_deleted
+    if not is_deleted:
+        append(logs / "a.log.1", b"e\n")
+        assert copy("*.log") == [b"e"] and "that line is split" in caplog.text
