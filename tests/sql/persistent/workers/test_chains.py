@@ -431,7 +431,9 @@ def test_queries_that_no_window_follows_have_no_links(stopped):
 @pytest.mark.parametrize("kind", ["guests", "kafka"])
 def test_queries_in_different_clients(tmp_path, kind):
     with ExitStack() as stack:
-        owner = stack.enter_context(streamlog.open(tmp_path, sync="off", shared=kind == "guests"))
+        owner = stack.enter_context(
+            streamlog.open(tmp_path, sync="off", shared=kind == "guests", config={"log.retention.ms": -1})
+        )
         if kind == "guests":
             first, second = (stack.enter_context(open_guest(tmp_path)) for _ in "ab")
         else:
