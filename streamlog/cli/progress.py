@@ -112,7 +112,7 @@ def make_progress(stream: IO[str], shown: bool, title: str, total: int | None, u
         return PlainProgress(stream, title, total, unit)
     counts = [DownloadColumn(), TransferSpeedColumn()] if unit == "bytes" else [MofNCompleteColumn()]
     bars = Bars(
-        TextColumn("{task.description}"),
+        TextColumn("{task.description}", markup=False),
         BarColumn(),
         *counts,
         TimeRemainingColumn(),

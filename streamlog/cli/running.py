@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Sequence
+import warnings
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from typing import Any
 
 from streamlog.cli import failures
 from streamlog.cli.arguments import build_parser, with_joined_names
 from streamlog.cli.interrupts import command_signals
-from streamlog.cli.terminal import Terminal
+from streamlog.cli.terminal import Terminal, print_error
+from streamlog.errors.wording import readable_lines
 
 
 def run(argv: Sequence[str] | None) -> int:
@@ -28,7 +32,7 @@ def run(argv: Sequence[str] | None) -> int:
             getattr(arguments, "family", parser).print_help(sys.stderr)
             return failures.USAGE
         terminal = Terminal(json=arguments.json, quiet=arguments.quiet)
-        with command_signals():
+        with command_signals(), _readable_warnings():
             code: int = arguments.run(arguments, terminal)
             terminal.flush()
         return code
@@ -43,9 +47,9 @@ def run(argv: Sequence[str] | None) -> int:
         if arguments is not None and arguments.debug:
             import traceback
 
-            traceback.print_exc()
+            print_error(traceback.format_exc(), end="")
         code, text = failures.explain(error)
-        _print_error(f"streamlog: {text}")
+        print_error(f"streamlog: {text}")
         _silence_stdout_if_broken()
         return code
 
@@ -62,17 +66,24 @@ def _open_closed_streams() -> None:
 
 
 def _report_signal(how: str, code: int) -> int:
-    _print_error(f"streamlog: {how}")
+    print_error(f"streamlog: {how}")
     _silence_stdout_if_broken()
     return code
 
 
-def _print_error(text: str) -> None:
+@contextmanager
+def _readable_warnings() -> Iterator[None]:
+    """Escape the text of Python's warnings, which may quote field names and values."""
+    original = warnings.formatwarning
+
+    def formatted(*arguments: Any, **options: Any) -> str:
+        return readable_lines(original(*arguments, **options))
+
+    warnings.formatwarning = formatted
     try:
-        sys.stderr.write(text.encode("utf-8", "backslashreplace").decode() + "\n")
-        sys.stderr.flush()
-    except (OSError, ValueError):
-        pass
+        yield
+    finally:
+        warnings.formatwarning = original
 
 
 def _silence_stdout_if_broken() -> None:

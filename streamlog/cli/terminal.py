@@ -1,7 +1,7 @@
 """Command output: results on stdout and status messages on stderr, as formatted text, plain text or JSON.
 
 `rich` (the `cli` extra) is used if it is installed and the stream is a terminal. Otherwise tables and
-progress bars are plain text.
+progress bars are plain text. All text passes through `readable`, because names and values come from other programs.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import msgspec
 
 from streamlog.cli.failures import about
 from streamlog.cli.progress import Progress, make_progress
+from streamlog.errors.wording import readable, readable_lines
 
 _DIGITS = frozenset("0123456789")
 
@@ -46,16 +47,31 @@ class Terminal:
 
     def line(self, text: str = "") -> None:
         """Print one line to stdout."""
-        self.out.write(text.encode("utf-8", "backslashreplace") + b"\n")
+        self.lines(readable(text))
+
+    def lines(self, text: str) -> None:
+        """Print text that has line breaks of its own."""
+        self.out.write(readable_lines(text).encode() + b"\n")
+
+    def data(self, data: bytes) -> None:
+        """Print text that another program may read, such as CSV. It is escaped only on a terminal."""
+        self.out.write(readable_lines(data).encode() if self.is_terminal else data)
+
+    def json_text(self, encoded: bytes) -> None:
+        """Like `data`, for a JSON document, which remains valid. A newline is added."""
+        self.out.write(
+            (readable_lines(encoded, _json_escape).encode() if self.is_terminal else encoded) + b"\n"
+        )
 
     def document(self, document: Any) -> None:
         """Print a JSON document, indented on a terminal and on one line otherwise."""
         encoded = msgspec.json.encode(document)
-        self.out.write((msgspec.json.format(encoded, indent=2) if self.is_terminal else encoded) + b"\n")
+        self.json_text(msgspec.json.format(encoded, indent=2) if self.is_terminal else encoded)
 
     def table(self, columns: Sequence[str], rows: Iterable[Sequence[object]], title: str = "") -> None:
         """Print a table. Columns that hold only numbers are right-aligned."""
-        cells = [[show(cell) for cell in row] for row in rows]
+        columns, title = list(map(readable, columns)), readable(title)
+        cells = [[readable(show(cell)) for cell in row] for row in rows]
         right = [bool(cells) and all(is_number(row[i]) for row in cells) for i in range(len(columns))]
         if self.is_terminal and self._rich_table(columns, cells, right, title):
             return
@@ -86,7 +102,7 @@ class Terminal:
             title_style="bold",
         )
         for column, to_right in zip(columns, right, strict=True):
-            table.add_column(column, justify="right" if to_right else "left", overflow="fold")
+            table.add_column(Text(column), justify="right" if to_right else "left", overflow="fold")
         for row in cells:
             table.add_row(*[Text(cell) for cell in row])
         self.flush()
@@ -105,16 +121,12 @@ class Terminal:
             self.warn(text)
 
     def warn(self, text: str) -> None:
-        """Print a message to stderr, even with --quiet."""
-        try:
-            self._stderr.write(printable(text, self._stderr) + "\n")
-            self._stderr.flush()
-        except (OSError, ValueError):
-            pass  # stderr is closed or broken
+        """Print a message of one line to stderr, even with --quiet."""
+        print_error(readable(text), self._stderr)
 
     def progress(self, title: str, total: int | None, unit: str) -> Progress:
         """Return a progress bar as a context manager. It is shown on stderr if that is a terminal."""
-        return make_progress(self._stderr, self.shows_progress, title, total, unit)
+        return make_progress(self._stderr, self.shows_progress, readable(title), total, unit)
 
 
 class Stdout:
@@ -141,10 +153,22 @@ class Stdout:
             self._stream.flush()
 
 
-def printable(text: str, stream: IO[str]) -> str:
-    """Escape the characters that the stream cannot encode."""
+def print_error(text: str, stream: IO[str] | None = None, end: str = "\n") -> None:
+    """Print lines to stderr. Characters that it cannot encode are escaped too."""
+    stream = stream or sys.stderr
     encoding = getattr(stream, "encoding", None) or "utf-8"
-    return text.encode(encoding, "backslashreplace").decode(encoding, "replace")
+    try:
+        stream.write(
+            readable_lines(text).encode(encoding, "backslashreplace").decode(encoding, "replace") + end
+        )
+        stream.flush()
+    except (OSError, ValueError):
+        pass  # stderr is closed or broken
+
+
+def _json_escape(character: str) -> str:
+    digits = character.encode("utf-16-be").hex()
+    return "".join(f"\\u{digits[at : at + 4]}" for at in range(0, len(digits), 4))
 
 
 def show(cell: object) -> str:

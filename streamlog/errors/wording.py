@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 
 def plural(count: int, noun: str) -> str:
@@ -10,12 +10,22 @@ def plural(count: int, noun: str) -> str:
     return f"{count:,} {noun}" + ("" if count == 1 else "es" if noun.endswith(("s", "ch")) else "s")
 
 
-def readable(data: bytes) -> str:
-    """Decode bytes for safe display in a terminal, escaping control characters and invalid UTF-8."""
-    text = data.decode("utf-8", "backslashreplace")
+def _python_escape(character: str) -> str:
+    return character.encode("unicode_escape").decode()
+
+
+def readable(data: bytes | str, escape: Callable[[str], str] = _python_escape) -> str:
+    """Return one line that a terminal shows as text: control characters and invalid UTF-8 are escaped."""
+    text = data if isinstance(data, str) else data.decode("utf-8", "backslashreplace")
     if text.isprintable():
         return text
-    return "".join(c if c.isprintable() or c == "\t" else c.encode("unicode_escape").decode() for c in text)
+    return "".join(c if c.isprintable() or c == "\t" else escape(c) for c in text)
+
+
+def readable_lines(text: bytes | str, escape: Callable[[str], str] = _python_escape) -> str:
+    """Like `readable`, for text whose line breaks are meant as such."""
+    lines = text.split("\n") if isinstance(text, str) else text.split(b"\n")
+    return "\n".join(readable(line, escape) for line in lines)
 
 
 def closest(word: str, words: Iterable[str]) -> str | None:

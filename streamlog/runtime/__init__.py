@@ -388,11 +388,16 @@ class Logger:
         """Log a message. Only exceptions from signal handlers propagate."""
         import logging
 
+        from streamlog.errors.wording import readable, readable_lines
+
         try:
             # Convert exceptions to strings, so that a retained log record does not keep their frames alive.
             texts = [str(each) if isinstance(each, BaseException) else each for each in arguments]
+            texts = [readable(each) if isinstance(each, str) else each for each in texts]
             # `stacklevel` attributes the message to the caller.
-            logging.getLogger(self._name).log(level, message, *texts, exc_info=exc_info, stacklevel=2)
+            logging.getLogger(self._name).log(
+                level, readable_lines(message), *texts, exc_info=exc_info, stacklevel=2
+            )
         except BaseException as failure:
             if may_be_interrupt(failure):
                 raise

@@ -72,7 +72,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
                         document["records"] = [
                             record_document(r) for r in _records(found, topic.name, number)
                         ]
-                    terminal.out.write(encode(document) + b"\n")
+                    terminal.json_text(encode(document))
                     continue
                 terminal.line(_line(document))
                 if arguments.show == "records":

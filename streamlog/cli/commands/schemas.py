@@ -145,9 +145,9 @@ def _print(schema: Any, terminal: Terminal) -> int:
         terminal.document(_document(schema))
         return 0
     try:
-        terminal.line(msgspec.json.format(schema.schema, indent=2))
+        terminal.json_text(msgspec.json.format(schema.schema.encode(), indent=2))
     except msgspec.DecodeError:  # Protobuf
-        terminal.line(schema.schema.rstrip("\n"))
+        terminal.data(schema.schema.rstrip("\n").encode() + b"\n")
     return 0
 
 

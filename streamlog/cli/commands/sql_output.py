@@ -45,7 +45,7 @@ def _write_warnings(
     for warning in warnings:
         if warning not in printed:
             printed.add(warning)
-            terminal.warn(f"warning: {_escaped(warning.message)}")
+            terminal.warn(f"warning: {warning.message}")
 
 
 def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
@@ -53,21 +53,21 @@ def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
         terminal.document([with_finite_numbers(row._asdict()) for row in rows])
     elif format == "csv":
         for line in (rows.columns, *rows):
-            terminal.out.write(_csv(line))
+            terminal.data(_csv(line))
     elif rows.columns:
         cells = [[cell(value) for value in row] for row in rows]
-        width = terminal.width
-        if width is None or sum(_widths(rows.columns, cells)) + _BORDERS * len(rows.columns) < width:
-            terminal.table(rows.columns, cells)
+        names, width = list(map(readable, rows.columns)), terminal.width
+        if width is None or sum(_widths(names, cells)) + _BORDERS * len(names) < width:
+            terminal.table(names, cells)
         else:
-            for text in narrow(rows.columns, cells, width):
+            for text in narrow(names, cells, width):
                 terminal.line(text)
         if terminal.is_terminal:
             terminal.note(plural(len(rows), "row"))
     if format == "table" and rows.message:
         terminal.flush()
         for text in rows.message.splitlines():
-            terminal.note(_escaped(text))
+            terminal.note(text)
 
 
 def _write_streaming(rows: Rows, format: str, terminal: Terminal, printed: set[ResultWarning]) -> None:
@@ -81,17 +81,17 @@ def _write_streaming(rows: Rows, format: str, terminal: Terminal, printed: set[R
         return "  ".join(text.ljust(width) for text, width in zip(shown, widths, strict=True)).rstrip()
 
     if format == "csv":
-        terminal.out.write(_csv(rows.columns))
+        terminal.data(_csv(rows.columns))
     elif format == "table":
-        terminal.line(aligned(rows.columns))
+        terminal.line(aligned(map(readable, rows.columns)))
     terminal.flush()
     for row in rows:
         if format == "table":
             terminal.line(aligned(show(cell(value)) for value in row))
         elif format == "json":
-            terminal.out.write(msgspec.json.encode(with_finite_numbers(row._asdict())) + b"\n")
+            terminal.json_text(msgspec.json.encode(with_finite_numbers(row._asdict())))
         else:
-            terminal.out.write(_csv(row))
+            terminal.data(_csv(row))
         terminal.flush()
         if len(rows.warnings) > kinds:
             kinds = len(rows.warnings)
@@ -118,12 +118,7 @@ def cell(value: Any) -> str | None:
         return None if value is None else str(value).lower()
     if isinstance(value, float):
         return str(round(value, 6) if abs(value) >= 0.001 else value)
-    return _escaped(str(_text(_plain(value))))
-
-
-def _escaped(text: str) -> str:
-    """Escape control characters, which a terminal would interpret."""
-    return readable(text.encode("utf-8", "backslashreplace"))
+    return readable(str(_text(_plain(value))))
 
 
 def _text(value: Any) -> Any:

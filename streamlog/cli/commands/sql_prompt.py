@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
 
-from streamlog.cli.terminal import Terminal
+from streamlog.cli.terminal import Terminal, print_error
 from streamlog.client.rows import Rows
 from streamlog.errors import StreamlogError
 
@@ -42,7 +42,7 @@ def run_prompt(
             text = ""
             terminal.line()
         except StreamlogError as error:
-            terminal.warn(str(error))
+            print_error(str(error))
 
 
 def use_readline(names: Callable[[str], list[str]]) -> None:

@@ -151,7 +151,7 @@ def run_run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     if arguments.report and terminal.json:
         terminal.document(reports)
     elif reports:
-        terminal.line("\n\n".join(map(str, reports)))
+        terminal.lines("\n\n".join(map(str, reports)))
     return 0
 
 
@@ -232,7 +232,7 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
         terminal.document({name: text.splitlines() for name, text in descriptions.items()})
     else:
         for text in descriptions.values():
-            terminal.line(str(text))
+            terminal.data(f"{text}\n".encode("utf-8", "backslashreplace"))
     return 0
 
 
@@ -245,7 +245,7 @@ def run_plan(arguments: argparse.Namespace, terminal: Terminal) -> int:
         terminal.document([{**msgspec.to_builtins(plan), "can_run": plan.can_run} for plan in plans])
     else:
         for plan in plans:
-            terminal.line(str(plan))
+            terminal.lines(str(plan))
     return 0 if all(plan.can_run for plan in plans) else 1
 
 

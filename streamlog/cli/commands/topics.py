@@ -21,7 +21,7 @@ from streamlog.cli.arguments import (
 from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.opening import is_url, partitions_of, reading, reject_internal, topic_of, writing
 from streamlog.cli.records.offsets import END_HELP, Start, note_local_times, parse_end
-from streamlog.cli.terminal import Terminal, show, size
+from streamlog.cli.terminal import Terminal, print_error, show, size
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import admin_of, backend_of
 from streamlog.client.cluster.topic import Partition, Topic, record_counts
@@ -299,8 +299,7 @@ def _confirm(arguments: argparse.Namespace, describe: Callable[[], str]) -> None
     """On a terminal, ask before deleting. Raises CommandError if the user declines."""
     if arguments.yes or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return
-    sys.stderr.write(f"Permanently delete {describe()}? [y/N] ")
-    sys.stderr.flush()
+    print_error(f"Permanently delete {describe()}? [y/N] ", end="")
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise CommandError("nothing was deleted")
 

@@ -155,7 +155,7 @@ def narrator(terminal: Terminal) -> Callable[[str], None]:
 
     def narrate(text: str) -> None:
         if text and not terminal.json and not terminal.quiet:
-            terminal.line(text)
+            terminal.lines(text)
             terminal.flush()
 
     return narrate
