@@ -29,12 +29,12 @@ from streamlog.errors import ConfigError
 from streamlog.streams.rows.typedefs import AnyStore
 
 if TYPE_CHECKING:
-    from streamlog.client.state_store import StateStore
     from streamlog.columns import Columns
     from streamlog.streams.rows.event_time import TimeRule
     from streamlog.streams.rows.expressions import ColumnFunction
     from streamlog.streams.rows.formats import Format
     from streamlog.streams.rows.windows import Windows
+    from streamlog.streams.tasks.disk import DiskRegion
     from streamlog.streams.tasks.task import Task
 
 VALUES: Final = "values"
@@ -84,7 +84,7 @@ class StoreSpec(msgspec.Struct, frozen=True, eq=False):
     """For a stream join, how long records are kept."""
     is_internal: bool = False
     """Whether it holds something other than the rows of its step's table, so that joins cannot read it."""
-    make_on_disk: Callable[[StateStore], AnyStore] | None = None
+    make_on_disk: Callable[[DiskRegion], AnyStore] | None = None
     """Replaces `make` if the application keeps its state on disk."""
 
     @property

@@ -6,8 +6,9 @@
 A section is one window, or the whole store if it has no windows. Keys are numbered as they are inserted, so they
 are iterated in the same order as those of a dict, and results do not depend on where state is kept.
 
-The changelog remains the source of truth. The files are rebuilt for each task that is restored and belong to
-it alone, so nothing here has to survive a crash.
+All stores of an application share one file, because each file takes descriptors and address space. Each store
+has its own region in it. The changelog remains the source of truth. A region is rebuilt for each task that is
+restored, so nothing here has to survive a crash.
 
 Invariant: only the thread that writes to a store changes its cache. Otherwise a reader could cache a value that
 was replaced while it was reading.
@@ -19,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.errors import ClusterLockedError
+from streamlog.errors import ClosedError, ClusterLockedError
 from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
@@ -34,10 +35,44 @@ KEY_BYTES_MAX: Final = 400
 _ABSENT: Final = (None, None)
 
 
-class DiskFile:
-    """The state store and the cache that the sections of one store share."""
+class DiskRegion:
+    """The part of a state store whose keys have one prefix. The methods are those of `StateStore`."""
 
-    def __init__(self, disk: StateStore, format: Format) -> None:
+    def __init__(self, store: StateStore, number: int = 0) -> None:
+        self._store, self._prefix = store, number.to_bytes(8, "big")
+        self._is_released = False
+
+    def get(self, key: bytes) -> bytes | None:
+        value = self._store.get(self._prefix + key)
+        self._check_kept()
+        return value
+
+    def write(self, puts: Iterable[tuple[bytes, bytes]], deletes: Iterable[bytes]) -> None:
+        self._check_kept()
+        prefix = self._prefix
+        self._store.write([(prefix + key, value) for key, value in puts], [prefix + key for key in deletes])
+
+    def values(self, start: bytes, end: bytes) -> Iterator[bytes]:
+        yield from (value for _, value in self._store.items(self._prefix + start, self._prefix + end))
+        self._check_kept()
+
+    def delete_range(self, start: bytes, end: bytes) -> None:
+        self._store.delete_range(self._prefix + start, self._prefix + end)
+
+    def release(self) -> None:
+        """Delete the entries. A thread that is still reading them gets ClosedError."""
+        self._is_released = True
+        self.delete_range(b"", b"\xff")
+
+    def _check_kept(self) -> None:
+        if self._is_released:
+            raise ClosedError("this partition of the store is no longer open")
+
+
+class DiskFile:
+    """The region and the cache that the sections of one store share."""
+
+    def __init__(self, disk: DiskRegion, format: Format) -> None:
         self.disk, self.format = disk, format
         self.numbers = count()
         self.cache: dict[bytes, tuple[bytes | None, Value]] = {}
@@ -141,7 +176,7 @@ class DiskEntries(Mapping[bytes, Any]):
         return _ABSENT if data is None else (number, self._file.format.decode_one(_split(data)[1]))
 
     def _stored(self) -> Iterator[tuple[bytes, bytes]]:
-        return (_split(data) for _, data in self._file.disk.items(self._section + b"v", self._section + b"w"))
+        return map(_split, self._file.disk.values(self._section + b"v", self._section + b"w"))
 
 
 def _split(data: bytes) -> tuple[bytes, bytes]:
@@ -150,45 +185,40 @@ def _split(data: bytes) -> tuple[bytes, bytes]:
 
 
 class Disks:
-    """The state stores that hold the entries of an application's tasks."""
+    """The regions that hold the entries of an application's tasks. Their file is open while any exists."""
 
     def __init__(self, cluster: Cluster, application: str, directory: str | None) -> None:
         self._cluster, self._application, self._directory = cluster, application, directory
-        self._opened: dict[int, StateStore] = {}
+        self._store: StateStore | None = None
+        self._regions: set[DiskRegion] = set()
+        self._numbers = count()
 
-    def open(self) -> StateStore:
-        """Open an empty state store.
+    def open(self) -> DiskRegion:
+        """Create an empty region.
 
         Raises:
             ConfigError: The cluster has no local directory, and no `state_dir` was given.
         """
+        self._store = self._store or self._free_store()
+        region = DiskRegion(self._store, next(self._numbers))
+        self._regions.add(region)
+        return region
+
+    def _free_store(self) -> StateStore:
         for number in count():
-            if number in self._opened:
-                continue
             try:
-                disk = self._cluster.state_store(f"{self._application}~{number}", self._directory)
+                store = self._cluster.state_store(f"{self._application}~{number}", self._directory)
             except ClusterLockedError:
                 continue  # another process or reader uses it
-            disk.clear()
-            self._opened[number] = disk
-            return disk
+            store.clear()
+            return store
         raise AssertionError("unreachable")
 
-    def keep(self, disks: Iterable[StateStore | None]) -> None:
-        """Clear and close all state stores except these."""
-        wanted = set(disks)
-        for number in [number for number, disk in self._opened.items() if disk not in wanted]:
-            disk = self._opened.pop(number)
-            disk.clear()
-            disk.close()
-
-
-def is_disk_store(name: str, store: StateStore) -> bool:
-    """Return whether a state store has both the name and the keys of an application's disk store."""
-    key, _ = next(store.items(), (b"", b""))
-    return (
-        name.rpartition("~")[2].isdecimal()
-        and "~" in name
-        and key[:2] == bytes(2)
-        and key[8:9] in (b"h", b"k", b"v")
-    )
+    def keep(self, regions: Iterable[DiskRegion | None]) -> None:
+        """Release all regions except these."""
+        for region in self._regions.difference(regions):
+            self._regions.remove(region)
+            region.release()
+        if not self._regions and self._store is not None:
+            store, self._store = self._store, None
+            store.close()

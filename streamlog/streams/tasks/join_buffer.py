@@ -39,7 +39,7 @@ from streamlog.streams.tasks.store import ChangelogRecords
 from streamlog.streams.tasks.stream_time import StreamTime
 
 if TYPE_CHECKING:
-    from streamlog.client.state_store import StateStore
+    from streamlog.streams.tasks.disk import DiskRegion
 
 LEFT, RIGHT = 0, 1
 BLOCK_RECORDS: Final = 1_000
@@ -106,7 +106,7 @@ class JoinBuffer(StreamTime):
     """
 
     def __init__(
-        self, formats: Sequence[Format], keep_ms: int, reach_ms: Sequence[int], disk: StateStore | None = None
+        self, formats: Sequence[Format], keep_ms: int, reach_ms: Sequence[int], disk: DiskRegion | None = None
     ) -> None:
         """Create an empty buffer.
 

@@ -34,9 +34,9 @@ from streamlog.streams.tasks.store import ChangelogRecords, Store
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
-    from streamlog.client.state_store import StateStore
     from streamlog.streams.rows.topology import StoreSpec
     from streamlog.streams.steps.sessions import KeyWindows
+    from streamlog.streams.tasks.disk import DiskRegion
 
 ENTRY_MARK: Final = b"\xff\x00\xfe@"
 """Distinguishes the keys of entries from legacy keys. It cannot occur in UTF-8."""
@@ -62,7 +62,7 @@ class KeyWindowStore(StreamTime):
         restore_count: The number of calls to `restore`. State derived from the store is stale if it changes.
     """
 
-    def __init__(self, spec: StoreSpec, disk: StateStore | None = None) -> None:
+    def __init__(self, spec: StoreSpec, disk: DiskRegion | None = None) -> None:
         """Create an empty store. With `disk`, the states are kept there and only the index is in memory."""
         windows = cast("KeyWindows", spec.windows)
         super().__init__()

@@ -31,7 +31,7 @@ from streamlog.streams.tasks.disk import DiskEntries, DiskFile
 from streamlog.streams.tasks.stream_time import StreamTime
 
 if TYPE_CHECKING:
-    from streamlog.client.state_store import StateStore
+    from streamlog.streams.tasks.disk import DiskRegion
 
 WINDOW_MARK = b"@"
 MEMBER_MARK = b"\xff\x00\xfemember"
@@ -213,7 +213,7 @@ class Store(StreamTime):
         name: str,
         format: Format,
         keep_ms: int | None = None,
-        disk: StateStore | None = None,
+        disk: DiskRegion | None = None,
         numbers: Iterator[int] | None = None,
     ) -> None:
         """Create an empty store.

@@ -39,11 +39,11 @@ from streamlog.streams.tasks.stream_time import StreamTime
 from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
 
 if TYPE_CHECKING:
-    from streamlog.client.state_store import StateStore
     from streamlog.record import Headers
     from streamlog.streams.rows.time_analysis import Timing
     from streamlog.streams.steps.processor import Timer
     from streamlog.streams.tasks.checkpoint import LoggedStore
+    from streamlog.streams.tasks.disk import DiskRegion
 
 CHUNK_RECORDS: Final = 1_000
 SMALL_RECORDS: Final = 500
@@ -78,7 +78,7 @@ def written(
     ]
 
 
-def new_store(spec: StoreSpec, open_disk: Callable[[], StateStore] | None) -> AnyStore:
+def new_store(spec: StoreSpec, open_disk: Callable[[], DiskRegion] | None) -> AnyStore:
     """Create an empty store for one partition."""
     if spec.make_on_disk is not None and open_disk is not None:
         return spec.make_on_disk(open_disk())
@@ -111,7 +111,7 @@ class Task:
         partition: int,
         faults: Faults,
         shared: Mapping[str, Store] | None,
-        open_disk: Callable[[], StateStore] | None,
+        open_disk: Callable[[], DiskRegion] | None,
         timing: Timing,
         timed: Callable[[Task, Node, Operate], Operate],
     ) -> None:

@@ -12,6 +12,7 @@ from streamlog.errors import ConfigError
 from streamlog.streams import Streams, col, session, tumbling
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks import disk
+from streamlog.streams.tasks.disk import DiskRegion
 from streamlog.streams.tasks.store import Store
 from streamlog.testing import TopologyDriver
 from tests.streams.driving import drive, last_values
@@ -80,7 +81,7 @@ def test_entries_on_disk_behave_like_a_dict(cluster, monkeypatch):
     monkeypatch.setattr(disk, "CACHED_MAX", 3)
     rng, model = random.Random(1), {}
     keys = [b"", b"\xff", b"x" * 600, b"x" * 601, *(b"%d" % number for number in range(8))]
-    store = Store("s", JSON, disk=cluster.state_store("s"))
+    store = Store("s", JSON, disk=DiskRegion(cluster.state_store("s")))
     for number in range(100):
         changes = {key: rng.choice([None, 0, number]) for key in rng.sample(keys, 3)}
         store.put(None, list(changes), list(changes.values()), number)
@@ -94,7 +95,7 @@ def test_entries_on_disk_behave_like_a_dict(cluster, monkeypatch):
 def test_restoring_and_deleting_write_once_per_window(cluster, monkeypatch):
     writes, write = [], StateStore.write
     monkeypatch.setattr(StateStore, "write", lambda *arguments: writes.append(write(*arguments)))
-    store = Store("s", JSON, keep_ms=1000, disk=cluster.state_store("s"))
+    store = Store("s", JSON, keep_ms=1000, disk=DiskRegion(cluster.state_store("s")))
     keys = [b"%d@%d" % (number, number % 2) for number in range(500)]
     store.restore(keys, [b"1"] * 500, [1] * 500)
     store.put(0, [b"%d" % number for number in range(500)], [None] * 500, 1)
@@ -104,7 +105,7 @@ def test_restoring_and_deleting_write_once_per_window(cluster, monkeypatch):
 
 def test_reader_cannot_put_an_outdated_value_into_the_cache(cluster, monkeypatch):
     monkeypatch.setattr(disk, "CACHED_MAX", 2)
-    store = Store("s", JSON, disk=cluster.state_store("s"))
+    store = Store("s", JSON, disk=DiskRegion(cluster.state_store("s")))
     store.restore([b"k", b"a", b"b"], [b"1"] * 3, [0] * 3)
     decode = JSON.exact.decode_one
 
@@ -117,3 +118,34 @@ def test_reader_cannot_put_an_outdated_value_into_the_cache(cluster, monkeypatch
         patch.setattr(JSON.exact, "decode_one", decode_during_a_commit)
         assert store.entries.committed.get(b"k") == 1
     assert store.entries.get(b"k") == 2
+
+
+def test_all_stores_and_partitions_share_one_file(tmp_path):
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        cluster.create_topic("clicks", partitions=16)
+        with cluster.producer() as producer:
+            for number in range(16):
+                producer.send("clicks", b"{}", key=b"user-%d" % number, partition=number)
+        app = Streams(cluster, "counter", store="disk")
+        clicks = app.stream("clicks", key="str")
+        for number in range(9):  # 144 files of 1 TiB each would not fit in the address space
+            clicks.group_by_key().count(f"count-{number}")
+        app.run(stop_at_end=True)
+        assert dict(app.store("count-8")) == {f"user-{number}": 1 for number in range(16)}
+        assert len(list(tmp_path.glob("streams/counter%7e*"))) == 1
+
+
+def test_a_released_region_leaves_the_others_and_cannot_be_read(tmp_path):
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        disks = disk.Disks(cluster, "app", None)
+        kept, released = disks.open(), disks.open()
+        kept.write([(b"a", b"kept")], [])
+        released.write([(b"a", b"released")], [])
+        disks.keep([kept])
+        assert kept.get(b"a") == b"kept"
+        for read in (lambda: released.get(b"a"), lambda: list(released.values(b"", b"z"))):
+            with pytest.raises(streamlog.errors.ClosedError):
+                read()
+        disks.keep([])
+        with cluster.state_store("app~0") as store:
+            assert list(store.items()) == []

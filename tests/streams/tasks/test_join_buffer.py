@@ -9,6 +9,7 @@ import pytest
 from streamlog.client.serde import Serde
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks.deadlines import FOREVER
+from streamlog.streams.tasks.disk import DiskRegion
 from streamlog.streams.tasks.join_buffer import LEFT, RIGHT, JoinBuffer, UnmatchedRecord
 from streamlog.streams.tasks.store import joined_changes
 
@@ -129,7 +130,9 @@ def test_values_of_a_custom_serde_are_converted_only_by_a_restart():
 
 def test_values_that_never_expire_can_be_on_disk(cluster):
     formats = [format_of("str", "value", "nonce")] * 2
-    buffer, again = (JoinBuffer(formats, FOREVER, (0, 0), cluster.state_store(name)) for name in "ab")
+    buffer, again = (
+        JoinBuffer(formats, FOREVER, (0, 0), DiskRegion(cluster.state_store(name))) for name in "ab"
+    )
     add(buffer, LEFT, KEY, 1, "", FOREVER)
     add(buffer, LEFT, KEY, 2, "second", FOREVER)
     again.restore(*zip(*checkpoint(buffer), strict=True))
