@@ -84,7 +84,7 @@ class TopicSchema:
 
         Its records have their fields under the names of all versions, because any of them may be declared.
         """
-        return named(self._with_all_names, name)
+        return self._with_all_names.field_named(name)
 
     @cached_property
     def _with_all_names(self) -> TypeShape:
@@ -106,9 +106,3 @@ def key_shapes(registry: Registry, writer: Writer, topic: str, first_version: in
                 if version >= first_version and shape not in shapes and may_be_versions(shape, codec.shape):
                     shapes.append(shape)
     return shapes if codec.shape in shapes else [*shapes, codec.shape]
-
-
-def named(record: TypeShape, name: str) -> Field | None:
-    """Return a record's field, preferring an exact match of the name to one in another letter case."""
-    matches = [field for field in record.fields if field.name.upper() == name.upper()]
-    return next((field for field in matches if field.name == name), matches[0] if matches else None)

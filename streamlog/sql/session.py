@@ -83,7 +83,12 @@ class Sql:
 
     def _execute(self, text: str, parameters: Parameters, read_only: bool) -> Rows:
         with collecting() as nulls, collecting_warnings() as warnings, reading_only(read_only):
-            rows = self._scripts.run(text, parameters)
+            try:
+                rows = self._scripts.run(text, parameters)
+            except RecursionError:
+                raise SqlError(
+                    "the statement is too deeply nested, with its WITH queries and joins, for Python's recursion limit"
+                ) from None
         if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
         return rows

@@ -12,6 +12,7 @@ PRECISION_MAX: Final = 1_000
 """The largest precision of a decimal."""
 EXACT: Final = Context(prec=PRECISION_MAX, rounding=ROUND_HALF_UP)
 """The context for decimal arithmetic. Python's default context rounds to 28 digits."""
+_UNSCALED_LIMIT: Final = 10**PRECISION_MAX
 FLOAT_DIGITS: Final = 15
 """The number of significant digits that a float always preserves."""
 NON_FINITE: Final = ("NaN", "Infinity", "-Infinity")
@@ -31,6 +32,14 @@ def is_exact(number: Decimal | int) -> bool:
     if ENCODER.encode(rounded) == literal.encode():  # much faster than `repr`
         return True
     return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
+
+
+def decimal_from_bytes(unscaled: bytes, scale: int) -> Decimal:
+    """Decode a decimal from its digits, a big-endian signed integer. Raise ValueError if it is too large."""
+    number = int.from_bytes(unscaled, "big", signed=True)
+    if not -_UNSCALED_LIMIT < number < _UNSCALED_LIMIT or abs(scale) > PRECISION_MAX:
+        raise ValueError(f"a decimal has more than {PRECISION_MAX:,} digits, or a larger scale")
+    return Decimal(number).scaleb(-scale, EXACT)
 
 
 def parse_fraction(literal: str) -> float | Decimal:

@@ -18,6 +18,7 @@ from base64 import b64decode
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime, time, timedelta, timezone
 from decimal import Decimal, InvalidOperation
+from functools import cached_property
 from typing import Any, Final
 
 import msgspec
@@ -75,7 +76,7 @@ class Field(msgspec.Struct, frozen=True):
     """The Protobuf message that has the field. The number means something else in other messages."""
 
 
-class TypeShape(msgspec.Struct, frozen=True):
+class TypeShape(msgspec.Struct, frozen=True, dict=True):
     """A type. `element` belongs to arrays and maps, `fields` to records, and `precision` to decimals."""
 
     kind: str
@@ -103,16 +104,26 @@ class TypeShape(msgspec.Struct, frozen=True):
 
     def counterpart(self, wanted: Field) -> Field | None:
         """Return the field of this record that corresponds to a field of another version."""
+        index = self._index
         if self.has_message_of(wanted):
-            return next((field for field in self.fields if field.number == wanted.number), None)
-        named = [
-            field for name in (wanted.name, *wanted.aliases) for field in self.fields if field.name == name
-        ]
-        return (
-            named[0]
-            if named
-            else next((field for field in self.fields if wanted.name in field.aliases), None)
-        )
+            return index.get(("number", wanted.number))
+        keys = [*(("name", name) for name in (wanted.name, *wanted.aliases)), ("alias", wanted.name)]
+        return next((index[key] for key in keys if key in index), None)
+
+    def field_named(self, name: str) -> Field | None:
+        """Return a record's field, preferring an exact match of the name to one in another letter case."""
+        return self._index.get(("name", name)) or self._index.get(("upper", name.upper()))
+
+    @cached_property
+    def _index(self) -> dict[tuple[str, object], Field]:
+        """The first field for each name, alias and number."""
+        index: dict[tuple[str, object], Field] = {}
+        for field in reversed(self.fields):
+            index["name", field.name] = index["upper", field.name.upper()] = index["number", field.number] = (
+                field
+            )
+            index.update({("alias", alias): field for alias in field.aliases})
+        return index
 
 
 ANY: Final = TypeShape("any")

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Sequence
+from decimal import Decimal
 from functools import cached_property
-from importlib import import_module
 from io import BytesIO
 from itertools import repeat
 from typing import Any, Final
@@ -22,9 +22,11 @@ from fastavro.read import LOGICAL_READERS
 
 from streamlog.runtime import SystemRandom
 from streamlog.runtime.http_server import require
+from streamlog.schemas.formats.avro_bounds import Bounds
 from streamlog.schemas.formats.avro_leniency import with_valid_symbols, without_invalid_decimals
 from streamlog.schemas.formats.avro_names import (
     NAME,
+    OWN_DECIMAL,
     Named,
     Nesting,
     branch_name,
@@ -36,13 +38,12 @@ from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
 from streamlog.values.branches import with_branches
+from streamlog.values.numbers import decimal_from_bytes
 from streamlog.values.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, TypeShape, either
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
 _OWN_NAME: Final = f"marker_{_MARKER.hex()}"
 """The name of the marker's field and type, which no schema can have chosen too."""
-_SHALLOW_BYTES: Final = 200
-"""The size up to which recursive data cannot be nested deeply enough to overflow the C stack."""
 _STRING_OR_COMMENT: Final = re.compile(r'("(?:[^"\\]|\\.)*"?)|//[^\n]*|/\*.*?(?:\*/|$)', re.DOTALL)
 _LENIENT: Final = "streamlog-lenient-"
 """The prefix of the logical types whose readers return a value as stored if they cannot convert it."""
@@ -58,8 +59,14 @@ def _lenient(read: Callable[..., Any]) -> Callable[..., Any]:
     return lenient
 
 
+def _read_decimal(stored: bytes, writer: dict[str, Any], _: Any) -> Decimal:
+    """Unlike fastavro's reader, this limits the number of digits and never rounds."""
+    return decimal_from_bytes(stored, writer.get("scale", 0))
+
+
 LOGICAL_READERS.update(
     {name.replace("-", f"-{_LENIENT}", 1): _lenient(read) for name, read in LOGICAL_READERS.items()}
+    | {f"{kind}-{OWN_DECIMAL}": _read_decimal for kind in ("bytes", "fixed")}
 )
 
 
@@ -84,7 +91,9 @@ class AvroSchema(Parsed, Codec):
         self.named |= own
         self._check_structure()
         nesting = Nesting(self.root, self.named)
-        self._is_recursive, self._nested = nesting.is_recursive, nesting.schema
+        _parsed(nesting.schema)  # fastavro validates the logical types
+        self._nested = Nesting(self.root, self.named, prefix="").schema
+        self._bounds = Bounds(self.root, self.named)
         self._ambiguous = frozenset(nesting.ambiguous)
         self.has_ambiguous_unions = bool(self._ambiguous)
         self._is_record = isinstance(self._nested, dict) and self._nested["type"] == "record"
@@ -208,8 +217,16 @@ class AvroSchema(Parsed, Codec):
         return self._checkers.of(self.root), _parsed(Nesting(self.root, self.named, logical=False).schema)
 
     def encode(self, value: Any) -> bytes:
-        (check, schema), buffer = self._writing, BytesIO()
-        schemaless_writer(buffer, schema, check(value))
+        return self._write(self._writing[0](value))
+
+    def _write(self, checked: Any) -> bytes:
+        buffer = BytesIO()
+        schemaless_writer(buffer, self._writing[1], checked)
+        if self._bounds.is_needed:
+            try:
+                self._bounds.check(buffer.getvalue(), 0)
+            except ValueError as error:
+                raise Misfit(f"it could not be read back: {error}") from None
         return buffer.getvalue()
 
     @cached_property
@@ -217,9 +234,7 @@ class AvroSchema(Parsed, Codec):
         return JsonCheckers(self.named).of(self.root)
 
     def encode_json(self, document: Any) -> bytes:
-        buffer = BytesIO()
-        schemaless_writer(buffer, self._writing[1], self._check_json(document))
-        return buffer.getvalue()
+        return self._write(self._check_json(document))
 
     def decode(self, data: bytes, start: int, reader: Any = None, has_names: bool = False) -> Any:
         """Decode a value. `reader` is the `for_resolution` of a schema to convert it to.
@@ -242,11 +257,10 @@ class AvroSchema(Parsed, Codec):
     def _read(self, schema: Any, data: bytes, start: int, reader: Any, has_names: bool) -> Any:
         buffer = BytesIO(data)
         buffer.seek(start)
-        read: Callable[..., Any] = schemaless_reader
-        if self._is_recursive and len(data) > _SHALLOW_BYTES:
-            read = import_module("fastavro._read_py").schemaless_reader  # it raises RecursionError
         try:
-            value = read(buffer, schema, reader, has_names)
+            if self._bounds.is_needed:
+                self._bounds.check(data, start)
+            value = schemaless_reader(buffer, schema, reader, has_names)
         except (EOFError, IndexError, StopIteration, MemoryError):
             raise ValueError("the data is truncated, or was not written with this schema") from None
         if buffer.tell() != len(data):
@@ -259,7 +273,7 @@ class AvroSchema(Parsed, Codec):
         return _parsed(Nesting(self.root, self._with_valid_defaults, defaults=True).schema)
 
     def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
-        if self._is_recursive or self._ambiguous or len(column) < 4:
+        if self._bounds.is_needed or self._ambiguous or len(column) < 4:
             return super().decode_all(column, start, is_typed)
         if start not in self._for_columns:
             marker = {"type": "fixed", "name": _OWN_NAME, "size": len(_MARKER) + start}

@@ -7,16 +7,20 @@ follows the incompatible parts down to their cause, and names the field and the 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
+from types import SimpleNamespace
+from typing import Any, Final
 
 from avro.compatibility import (
     ReaderWriterCompatibilityChecker,
+    SchemaCompatibilityResult,
     SchemaCompatibilityType,
     lookup_writer_field,
     schema_name_equals,
 )
 
 from streamlog.schemas.formats.parsed import at
+
+_NAMED: Final = ("record", "enum", "fixed")
 
 
 def problems(reader: Any, writer: Any) -> list[str]:
@@ -30,10 +34,48 @@ def problems(reader: Any, writer: Any) -> list[str]:
     )
 
 
+class _Checker(ReaderWriterCompatibilityChecker):
+    """Apache's checker with indexes. Without them, it compares each pair of branches and of fields."""
+
+    def __init__(self) -> None:
+        initialize: Any = super().__init__
+        initialize()
+        self._branches: dict[int, dict[str, list[Any]]] = {}
+        self._records: dict[int, Any] = {}
+
+    def calculate_compatibility(
+        self, reader: Any, writer: Any, location: list[str]
+    ) -> SchemaCompatibilityResult:
+        if reader.type == "union" and writer.type in _NAMED:
+            reader = SimpleNamespace(type="union", schemas=self.branches_for(reader, writer))
+        return super().calculate_compatibility(reader, writer, location)
+
+    def check_reader_writer_record_fields(
+        self, reader: Any, writer: Any, location: list[str]
+    ) -> SchemaCompatibilityResult:
+        return super().check_reader_writer_record_fields(reader, self.indexed(writer), location)
+
+    def branches_for(self, union: Any, writer: Any) -> list[Any]:
+        """Return the branches of a union whose name or alias is that of a named type."""
+        if id(union) not in self._branches:
+            index = self._branches[id(union)] = {}
+            for branch in union.schemas:
+                for name in (branch.name, *branch.props.get("aliases", ())) if branch.type in _NAMED else ():
+                    index.setdefault(name, []).append(branch)
+        index = self._branches[id(union)]
+        return [*index.get(writer.name, ()), *index.get(writer.fullname, ())]
+
+    def indexed(self, record: Any) -> Any:
+        """Return a stand-in for a writer's record that does not rebuild `fields_dict` for each lookup."""
+        if id(record) not in self._records:
+            self._records[id(record)] = SimpleNamespace(type=record.type, fields_dict=record.fields_dict)
+        return self._records[id(record)]
+
+
 class _Explainer:
     def __init__(self) -> None:
-        checker: Any = ReaderWriterCompatibilityChecker
-        self.verdict = checker().get_compatibility
+        self._checker = _Checker()
+        self.verdict = self._checker.get_compatibility
         self._seen: set[tuple[int, int]] = set()
 
     def causes(self, reader: Any, writer: Any, path: str) -> Iterator[str]:
@@ -48,7 +90,8 @@ class _Explainer:
             for branch in writer.schemas:
                 yield from self.causes(reader, branch, path)
         elif reader.type == "union":
-            same = [branch for branch in reader.schemas if _name(branch) == _name(writer)]
+            branches = self._checker.branches_for(reader, writer) if writer.type in _NAMED else reader.schemas
+            same = [branch for branch in branches if _name(branch) == _name(writer)]
             if same:
                 yield from self.causes(same[0], writer, path)
             else:
@@ -78,7 +121,7 @@ class _Explainer:
                     "default (MISSING_ENUM_SYMBOLS)"
                 )
         for field in reader.fields if reader.type == "record" else ():
-            written, inner = lookup_writer_field(writer, field), f"{path}.{field.name}"
+            written, inner = lookup_writer_field(self._checker.indexed(writer), field), f"{path}.{field.name}"
             if written is not None:
                 yield from self.causes(field.type, written.type, inner)
             elif not field.has_default:
@@ -86,4 +129,4 @@ class _Explainer:
 
 
 def _name(schema: Any) -> str:
-    return f"{schema.type} {schema.name}" if schema.type in ("record", "enum", "fixed") else str(schema.type)
+    return f"{schema.type} {schema.name}" if schema.type in _NAMED else str(schema.type)

@@ -15,6 +15,8 @@ from streamlog.errors.schemas import InvalidSchemaError
 
 PRIMITIVES: Final = ("null", "boolean", "int", "long", "float", "double", "bytes", "string")
 NAME: Final = re.compile("[A-Za-z_][A-Za-z0-9_]*")
+OWN_DECIMAL: Final = "streamlog-decimal"
+"""The logical type under which streamlog's reader of decimals is registered with fastavro."""
 _NAMED: Final = ("record", "error", "enum", "fixed")
 _CHILD: Final = {"array": "items", "map": "values"}
 _STRUCTURAL: Final = ("type", "name", "namespace", "aliases", "symbols", "default", "size", "items", "values")
@@ -117,7 +119,16 @@ def ambiguous_records(union: list[Any], named: Named) -> set[str]:
     }
     if "map" in map(branch_name, union):
         return set(fields)
-    return {name for name, own in fields.items() if sum(own <= other for other in fields.values()) > 1}
+    having: dict[str, list[str]] = {}
+    for name, own in fields.items():
+        for field in own:
+            having.setdefault(field, []).append(name)
+
+    def is_ambiguous(name: str) -> bool:
+        candidates = min((having[field] for field in fields[name]), key=len, default=fields)
+        return any(other != name and fields[name] <= fields[other] for other in candidates)
+
+    return set(filter(is_ambiguous, fields))
 
 
 class Nesting:
@@ -125,48 +136,52 @@ class Nesting:
 
     Attributes:
         schema: The nested form.
-        is_recursive: Whether a record contains itself.
         ambiguous: The `ambiguous_records` of all unions.
     """
 
     def __init__(
-        self, node: Any, named: Named, *, logical: bool = True, defaults: bool = False, prefix: str = ""
+        self,
+        node: Any,
+        named: Named,
+        *,
+        logical: bool = True,
+        defaults: bool = False,
+        prefix: str | None = None,
     ) -> None:
         """Keep the logical types if `logical` is true, and the defaults of fields if `defaults` is.
 
-        `prefix` is added to the logical types of primitives.
+        With a `prefix`, decimals become `OWN_DECIMAL`, and it is added to the other logical types of primitives.
         """
         self._named, self._logical, self._defaults, self._prefix = named, logical, defaults, prefix
         self.ambiguous: set[str] = set()
-        self._is_open: dict[str, bool] = {}
-        self.is_recursive = False
+        self._defined: set[str] = set()
         self.schema = self._nested(node)
 
     def _nested(self, node: Any) -> Any:
         if isinstance(node, list):
             self.ambiguous |= ambiguous_records(node, self._named)
             return [self._nested(branch) for branch in node]
-        if isinstance(node, str) and (node in PRIMITIVES or node in self._is_open):
-            self.is_recursive |= self._is_open.get(node, False)
+        if isinstance(node, str) and (node in PRIMITIVES or node in self._defined):
             return node
         definition = definition_of(node, self._named)
         kept = (*_STRUCTURAL, "logicalType", "precision", "scale") if self._logical else _STRUCTURAL
         nested = {key: value for key, value in definition.items() if key in kept}
         kind = definition["type"]
+        if self._prefix is not None and nested.get("logicalType") == "decimal":
+            nested["logicalType"] = OWN_DECIMAL
+        elif self._prefix and "logicalType" in nested and kind in PRIMITIVES:
+            nested["logicalType"] = f"{self._prefix}{nested['logicalType']}"
         if kind in PRIMITIVES:
-            if self._prefix and "logicalType" in nested:
-                nested["logicalType"] = f"{self._prefix}{nested['logicalType']}"
             return nested if "logicalType" in nested else kind
         if kind in _CHILD:
             return {"type": kind, _CHILD[kind]: self._nested(definition[_CHILD[kind]])}
         if "." not in node:
             nested["namespace"] = ""
-        self._is_open[node] = True
+        self._defined.add(node)
         if kind == "record":
             keys = ("name", "aliases", "default") if self._defaults else ("name", "aliases")
             nested["fields"] = [
                 {key: field[key] for key in keys if key in field} | {"type": self._nested(field["type"])}
                 for field in definition["fields"]
             ]
-        self._is_open[node] = False
         return nested

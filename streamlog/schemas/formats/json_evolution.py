@@ -21,6 +21,7 @@ from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.schemas.formats.parsed import at, dumped
 
 Node = dict[str, Any]
+Pair = tuple[tuple[int, ...], tuple[int, ...]]
 
 _TYPES: Final = frozenset({"null", "boolean", "string", "integer", "number", "array", "object"})
 _NUMBERS: Final = frozenset({"integer", "number"})
@@ -50,39 +51,61 @@ _CONSTRAINTS: Final = frozenset(
 _VALUE_TYPES: Final = {
     type(None): "null", bool: "boolean", str: "string", int: "integer", float: "number", list: "array", dict: "object",
 }  # fmt: skip
+_DEPTH_MAX: Final = 20
 _STEPS_MAX: Final = 200_000
 _MATCH_SECONDS_MAX: Final = 10
 
 
 class Comparison:
-    """One comparison of two schemas. `targets` resolves the references of both."""
+    """One comparison of two schemas. `targets` resolves the references of both.
+
+    A pair of types that is still being compared, or that lies too deep, is assumed to be compatible. Problems
+    that are found under that assumption are real. If it turns out wrong, the other pairs are compared again.
+    """
 
     def __init__(self, targets: dict[int, Any]) -> None:
         self._targets = targets
-        self._known: dict[tuple[int, int], list[str]] = {}
         self._conjuncts: dict[int, tuple[Any, list[Any]]] = {}
-        self._steps = 0
+        self._spellings: dict[int, dict[str, Any]] = {}
+        self._failed: dict[Pair, list[str]] = {}
+        self._visited: set[Pair] = set()
+        self._assumed: set[Pair] = set()
+        self._postponed: list[tuple[Any, Any, str]] = []
+        self._steps = self._depth = 0
+
+    def run(self, writer: Any, reader: Any) -> list[str]:
+        """Return the reasons why `reader` may reject a value that `writer` accepts."""
+        while not (found := self.problems(writer, reader, "")):
+            while self._postponed:
+                self.problems(*self._postponed.pop())
+            if self._steps > _STEPS_MAX:
+                return ["the value has too many combinations to compare (SCHEMA_TOO_COMPLEX)"]
+            if self._assumed.isdisjoint(self._failed):
+                break
+            self._visited, self._assumed = set(), set()
+        return found
 
     def problems(self, writer: Any, reader: Any, path: str) -> list[str]:
-        """Return the reasons why `reader` may reject a value that `writer` accepts."""
+        """Like `run`, for a part of the schemas, and under the current assumptions."""
         written, read = self._parts(writer), self._parts(reader)
-        pair = id(writer), id(reader)
-        if pair in self._known:
-            return self._known[pair]
+        pair = tuple(map(id, written)), tuple(map(id, read))  # equal for all references to one type
+        if pair in self._failed:
+            return self._failed[pair]
+        if pair in self._visited or self._depth >= _DEPTH_MAX or self._steps > _STEPS_MAX:
+            if pair not in self._visited and self._steps <= _STEPS_MAX:
+                self._postponed.append((writer, reader, path))
+            self._assumed.add(pair)
+            return []
+        self._visited.add(pair)
         self._steps += 1
-        if self._steps > _STEPS_MAX:
-            return [f"{at(path)} has too many combinations to compare (SCHEMA_TOO_COMPLEX)"]
-        count = len(self._known)
-        self._known[pair] = []  # a recursive schema is compatible unless another part of it is not
-        found = (
-            []
-            if False in written
-            else [problem for part in read for problem in self._implied(written, part, path)]
+        self._depth += 1
+        parts = [] if False in written else read
+        found = list(
+            dict.fromkeys(problem for part in parts for problem in self._implied(written, part, path))
         )
-        if found:  # what was concluded under that assumption is void
-            for other in [pair for pair in list(self._known)[count:] if not self._known[pair]]:
-                del self._known[other]
-            self._known[pair] = found
+        self._depth -= 1
+        if found:
+            self._failed[pair] = found
         return found
 
     def _parts(self, node: Any) -> list[Any]:
@@ -116,7 +139,7 @@ class Comparison:
         if written is not None:
             if "anyOf" in writer and "oneOf" in reader and len(written) > 1:
                 return [f"{at(path)} changes from anyOf to oneOf (COMBINED_TYPE_CHANGED)"]
-            return [problem for branch in written for problem in self.problems(branch, reader, path)]
+            return [problem for branch in written for problem in self._of_branch(branch, reader, path)]
         if read is None:
             return list(self._of_keywords(writer, reader, path))
         if isinstance(writer.get("type"), list) and len(writer["type"]) > 1:
@@ -126,6 +149,16 @@ class Comparison:
                 for problem in self.problems({**writer, "type": name}, reader, path)
             ]
         return min((self.problems(writer, branch, path) for branch in read), key=_distance)
+
+    def _of_branch(self, branch: Any, reader: Node, path: str) -> list[str]:
+        """Compare a branch of the writer's union. The reader's branch of the same spelling is tried first."""
+        if id(reader) not in self._spellings:
+            branches = reader.get("anyOf", reader.get("oneOf", ()))
+            self._spellings[id(reader)] = {dumped(other): other for other in branches}
+        same = self._spellings[id(reader)].get(dumped(branch))
+        if same is not None and not self.problems(branch, same, path):
+            return []
+        return self.problems(branch, reader, path)
 
     # -- plain keywords ----------------------------------------------------------------------------------
 
@@ -181,8 +214,9 @@ class Comparison:
                 )
             else:
                 yield from found
+        required = set(writer.get("required", ()))
         for name in reader.get("required", ()):
-            if name not in writer.get("required", ()) and not self._has_default(read.get(name)):
+            if name not in required and not self._has_default(read.get(name)):
                 yield (
                     f"{at(f'{path}.{name}')} is required, may be absent from the data and has no default "
                     "(REQUIRED_ATTRIBUTE_ADDED)"
@@ -251,9 +285,9 @@ def _types(node: Node) -> frozenset[str]:
     return types
 
 
-def _values(node: Node) -> list[str] | None:
+def _values(node: Node) -> dict[str, None] | None:
     values = [node["const"]] if "const" in node else node.get("enum")
-    return None if values is None else [dumped(value, sort_keys=True) for value in values]
+    return None if values is None else {dumped(value, sort_keys=True): None for value in values}
 
 
 def _property(node: Node, name: str) -> list[Any]:

@@ -149,7 +149,7 @@ class JsonSchema(Parsed, Codec):
             return []
         if problem := self.problem or writer.problem:
             return [f"an invalid schema cannot be compared: {problem}"]
-        return Comparison(writer.targets | self.targets).problems(writer.root, self.root, "")
+        return Comparison(writer.targets | self.targets).run(writer.root, self.root)
 
     # -- values ------------------------------------------------------------------------------------------
 

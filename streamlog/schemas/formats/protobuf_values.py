@@ -20,6 +20,7 @@ from google.protobuf.descriptor import FieldDescriptor
 
 from streamlog.errors.wording import closest
 from streamlog.schemas.formats.parsed import Codec
+from streamlog.values.numbers import PRECISION_MAX, decimal_from_bytes
 from streamlog.values.shapes import (
     ANY,
     DEPTH_MAX,
@@ -86,14 +87,15 @@ def _write_decimal(message: Any, value: Decimal | int) -> None:
     sign, digits, exponent = Decimal(value).as_tuple()
     if not isinstance(exponent, int):
         raise unexpected("a finite Decimal", value)
+    if max(len(digits), abs(exponent)) > PRECISION_MAX:
+        raise unexpected(f"a Decimal with at most {PRECISION_MAX:,} digits", value)
     number = int(Decimal((sign, digits, 0)))
     message.value = number.to_bytes((number.bit_length() + 8) // 8, "big", signed=True)
     message.precision, message.scale = len(digits), -exponent
 
 
 def _read_decimal(message: Any) -> Decimal:
-    sign, digits, _ = Decimal(int.from_bytes(message.value, "big", signed=True)).as_tuple()
-    return Decimal((sign, digits, -message.scale))
+    return decimal_from_bytes(message.value, message.scale)
 
 
 _WRAPPERS: Final = {

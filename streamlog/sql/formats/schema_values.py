@@ -18,7 +18,7 @@ from streamlog.errors import SerializationError
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group
 from streamlog.schemas.registry import Registry
-from streamlog.schemas.tables import TopicSchema, named
+from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.conversions import CHANGED
 from streamlog.sql.formats.column_decoders import Report, conformed, from_json, json_value, strings
 from streamlog.sql.formats.value_formats import ValueDecoder
@@ -231,7 +231,7 @@ class SchemaValues(ValueDecoder):
                 self._wanted[name] = None if self._schema is None else self._schema.field(name)
             wanted = self._wanted[name]
             if wanted is None or (written.counterpart(wanted) is None and wanted.number is None):
-                wanted = named(written, name) or wanted
+                wanted = written.field_named(name) or wanted
             if wanted is None:
                 return [None] * len(values), shapes.ANY
             source = (written.counterpart(wanted) or wanted).shape

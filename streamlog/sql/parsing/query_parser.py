@@ -30,6 +30,10 @@ T = TypeVar("T")
 
 SOURCES_MAX: Final = 1_000
 """The maximum number of sources in a WITH query, after the names of other WITH queries are expanded."""
+JOINS_MAX: Final = 256
+"""The maximum number of joins in one FROM clause."""
+CHAIN_MAX: Final = 200
+"""The maximum number of WITH queries of which each reads the one before."""
 SET_OPERATORS: Final = ("UNION", "EXCEPT", "INTERSECT")
 _OF_ROWS: Final = ("select", "source", "joins", "window", "where", "group_by", "having")
 """The clauses that are evaluated before DISTINCT."""
@@ -40,6 +44,14 @@ def _united(begin: Token, first: Query, others: Sequence[tuple[str, Query]]) -> 
     place: dict[str, Any] = {"at": begin.at, "width": begin.width}
     everything = Selected(Star(**place), **place)
     return Query((everything,), TableReference("", None, first, tuple(others), **place), **place)
+
+
+def _depth_of(query: Query | None) -> int:
+    """Return the number of queries that are nested as each other's first source."""
+    depth = 0
+    while query is not None:
+        query, depth = query.source.query, depth + 1
+    return depth
 
 
 class QueryParser(ExpressionParser):
@@ -140,6 +152,9 @@ class QueryParser(ExpressionParser):
             self._fail([",", "FROM"])
         joins = []
         while self._is(*JOINS, ","):
+            if len(joins) == JOINS_MAX:
+                message = f"too many joins; the limit is {JOINS_MAX}"
+                raise error_at(self._text, self._word.at, self._word.width, message)
             joins.append(self._join())
         window = self._window() if not self._is_named_window() and self._take("WINDOW") else None
         if self._take("WHERE"):
@@ -208,6 +223,9 @@ class QueryParser(ExpressionParser):
         sources = (part for part in parts_of(query) if isinstance(part, TableReference))
         if next(islice(sources, SOURCES_MAX, None), None) is not None:
             message = f"{name} expands to more than the limit of {SOURCES_MAX:,} sources"
+            raise error_at(self._text, word.at, word.width, message)
+        if _depth_of(query) > CHAIN_MAX:
+            message = f"{name} is a chain of more than the limit of {CHAIN_MAX} queries"
             raise error_at(self._text, word.at, word.width, message)
 
     def _with_columns(self, query: Query, columns: Sequence[str], word: Token) -> Query:

@@ -27,9 +27,14 @@ _NOT_COMPARED = ("at", "width", "digits", "type", "is_first_version", "counts_bo
 
 def parts_of(node: Node) -> Iterator[Node]:
     """Yield a node and all its descendants, parents first."""
-    yield node
-    for name in node.__struct_fields__:
-        yield from _nodes_in(getattr(node, name))
+    pending: list[object] = [node]
+    while pending:
+        value = pending.pop()
+        if isinstance(value, Node):
+            yield value
+            pending += [getattr(value, name) for name in reversed(value.__struct_fields__)]
+        elif isinstance(value, tuple):
+            pending += reversed(value)
 
 
 def columns_in(node: object, of_lambda: frozenset[str] = frozenset()) -> Iterator[Name]:
@@ -62,14 +67,6 @@ def _is_one_of(node: Node, names: frozenset[str]) -> bool:
 def own_parts_of(query: Query) -> Iterator[Node]:
     """Return the nodes of a query, excluding its source and joins."""
     return parts_of(replace(query, source=TableReference(""), joins=()))
-
-
-def _nodes_in(value: object) -> Iterator[Node]:
-    if isinstance(value, Node):
-        yield from parts_of(value)
-    elif isinstance(value, tuple):
-        for item in value:
-            yield from _nodes_in(item)
 
 
 def has_counts(statement: Node) -> bool:

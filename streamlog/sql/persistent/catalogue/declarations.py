@@ -173,13 +173,15 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
     columns: dict[str, SqlType] = {}
     keys: dict[str, SqlType] = {}
     headers: dict[str, tuple[str | None, SqlType]] = {}
+    folded: set[str] = set()
     wanted = "PRIMARY KEY" if create.kind == "TABLE" else "KEY"
     for column in create.columns or ():
         type = type_of(column.type)
         if isinstance(type, str):
             raise error_at(text, column.type.at, column.type.width, type)
-        fold = str if text[column.at] in '"`' else str.upper  # Quoted names may differ only in case.
-        if fold(column.name) in map(fold, [*columns, *keys]) or column.name in headers:
+        is_quoted = text[column.at] in '"`'  # Quoted names may differ only in case.
+        is_taken = column.name in columns or column.name in keys or column.name in headers
+        if is_taken or (not is_quoted and column.name.upper() in folded):
             raise error_at(text, column.at, column.width, f"{column.name} appears twice")
         if column.role in ("HEADERS", "HEADER"):
             headers[column.name] = _header(text, column, type)
@@ -188,6 +190,7 @@ def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> De
             message = f"the key of a {create.kind.lower()} is declared with {wanted}"
             raise error_at(text, column.at, column.width, message)
         (columns if column.role is None else keys)[column.name] = type
+        folded.add(column.name.upper())
     if create.kind == "TABLE" and not keys and "key" not in options:
         message = "a table needs a key: write PRIMARY KEY after its column"
         raise error_at(text, create.at, create.width, message)

@@ -17,7 +17,6 @@ from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
 from streamlog.schemas.registry import check_rules, prefix_of, registry_of
-from streamlog.schemas.tables import named
 from streamlog.sql.conversions import MISREAD, makes_nulls, report_nulls
 from streamlog.sql.formats.column_decoders import (
     Report,
@@ -76,7 +75,7 @@ class SchemaRows:
 
     def _fits(self, shape: TypeShape) -> bool:
         """Return whether a schema has a field of the same type for each column."""
-        found = [named(shape, name) for name in self._columns] if shape.kind == "record" else [None]
+        found = [shape.field_named(name) for name in self._columns] if shape.kind == "record" else [None]
         shapes = (
             [None if field is None else field.shape for field in found]
             if self._is_wrapped or None not in found
@@ -148,7 +147,7 @@ class SchemaRows:
         if self._encode is None:
             writer = self._writer
             prefix, encode, shape = prefix_of(writer), writer.codec.encode, writer.codec.shape
-            fields = [field for name in self._columns if (field := named(shape, name)) is not None]
+            fields = [field for name in self._columns if (field := shape.field_named(name)) is not None]
             names, required = (
                 [field.name for field in fields],
                 {field.name for field in fields if not field.is_nullable},
