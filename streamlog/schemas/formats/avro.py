@@ -90,10 +90,8 @@ class AvroSchema(Parsed, Codec):
         self.root, self.text = resolved(document, own), dumped(document)
         self.named |= own
         self._check_structure()
-        nesting = Nesting(self.root, self.named)
-        _parsed(nesting.schema)  # fastavro validates the logical types
-        self._nested = Nesting(self.root, self.named, prefix="").schema
-        self._bounds = Bounds(self.root, self.named)
+        nesting = Nesting(self.root, self.named, prefix="")
+        self._nested, self._bounds = nesting.schema, Bounds(self.root, self.named)
         self._ambiguous = frozenset(nesting.ambiguous)
         self.has_ambiguous_unions = bool(self._ambiguous)
         self._is_record = isinstance(self._nested, dict) and self._nested["type"] == "record"
