@@ -59,7 +59,7 @@ def _lenient(read: Callable[..., Any]) -> Callable[..., Any]:
     return lenient
 
 
-def _read_decimal(stored: bytes, writer: dict[str, Any], _: Any) -> Decimal:
+def _read_decimal(stored: Any, writer: Any, _: Any) -> Decimal:
     """Unlike fastavro's reader, this limits the number of digits and never rounds."""
     return decimal_from_bytes(stored, writer.get("scale", 0))
 

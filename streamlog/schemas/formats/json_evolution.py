@@ -153,7 +153,7 @@ class Comparison:
     def _of_branch(self, branch: Any, reader: Node, path: str) -> list[str]:
         """Compare a branch of the writer's union. The reader's branch of the same spelling is tried first."""
         if id(reader) not in self._spellings:
-            branches = reader.get("anyOf", reader.get("oneOf", ()))
+            branches = reader.get("anyOf") or reader.get("oneOf") or ()
             self._spellings[id(reader)] = {dumped(other): other for other in branches}
         same = self._spellings[id(reader)].get(dumped(branch))
         if same is not None and not self.problems(branch, same, path):

@@ -150,7 +150,7 @@ class QueryParser(ExpressionParser):
             source = TableReference("", at=begin.at, width=begin.width)  # A single row: SELECT NOW()
         else:
             self._fail([",", "FROM"])
-        joins = []
+        joins: list[Join] = []
         while self._is(*JOINS, ","):
             if len(joins) == JOINS_MAX:
                 message = f"too many joins; the limit is {JOINS_MAX}"

@@ -222,3 +222,14 @@ class Disks:
         if not self._regions and self._store is not None:
             store, self._store = self._store, None
             store.close()
+
+
+def is_disk_store(name: str, store: StateStore) -> bool:
+    """Return whether a state store has both the name and the keys of an application's disk store."""
+    key, _ = next(store.items(), (b"", b""))
+    return (
+        name.rpartition("~")[2].isdecimal()
+        and "~" in name
+        and key[:2] == bytes(2)
+        and key[8:9] in (b"\0", b"0", b"h", b"k", b"v")  # the letters are from releases without regions
+    )
