@@ -25,7 +25,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, cast
 
 from streamlog.errors import StreamlogError
-from streamlog.runtime import forks, greenlets
+from streamlog.runtime import forks, greenlets, prefork
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.runtime.clock import Clock, SystemClock, give_way
 
@@ -140,6 +140,7 @@ _starting: set[ThreadTask] = set()
 
 The thread that spawned each one is waiting for it to start, and may be holding locks.
 """
+forks.in_child(_turn_locks.clear)  # the forking thread holds some of the parent's, and never releases them
 
 
 def holds_lock() -> bool:
@@ -496,6 +497,7 @@ class Service:
     def _step_until_stopped(self) -> None:
         clock = self._runtime.clock
         while not self._stopping:
+            prefork.stop_if_reloading()
             try:
                 deadline_ms = self._step(clock.monotonic_ms())
             except BaseException as error:

@@ -18,6 +18,8 @@ from streamlog._native import speedups
 
 MADV_WIPEONFORK: Final = 18
 """Linux's advice to give a forked child zeros instead of a copy. Python has no name for it."""
+PF_FORKNOEXEC: Final = 0x40
+"""The flag in /proc/self/stat of a process that was forked and has not called `exec`."""
 
 _in_child: Final[list[Callable[[], object]]] = []
 _unannounced: Final[list[Callable[[], object]]] = []
@@ -63,6 +65,18 @@ def in_child(hook: Callable[[], object]) -> None:
 def if_unannounced(hook: Callable[[], object]) -> None:
     """Register a hook that precedes the others if the parent could not prepare for the fork."""
     _unannounced.append(hook)
+
+
+def is_worker() -> bool:
+    """Return whether this process is a forked child or a pool's worker, even if it imported streamlog only later."""
+    pools = sys.modules.get("multiprocessing.process")  # billiard updates it too
+    if _locks or (pools is not None and type(pools.current_process()).__name__ != "_MainProcess"):
+        return True
+    try:
+        with open("/proc/self/stat", "rb") as file:
+            return bool(int(file.read().rpartition(b")")[2].split()[6]) & PF_FORKNOEXEC)
+    except (OSError, IndexError, ValueError):
+        return False
 
 
 def keep_from_children(sock: Any) -> None:

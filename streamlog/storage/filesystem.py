@@ -23,6 +23,7 @@ from streamlog.errors import (
     StorageError,
     StreamlogError,
 )
+from streamlog.runtime.prefork import stop_if_reloading
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -61,6 +62,7 @@ PERMISSION_CODES: Final = frozenset({errno.EACCES, errno.EROFS, errno.EPERM})
 
 def failed(doing: str, path: AnyPath, error: OSError) -> StorageError:
     """Translate an OSError about `path` to a streamlog error. `doing` describes the failed operation."""
+    stop_if_reloading()  # recovery would open files, which reuses the numbers of the closed descriptors
     text, location = f"cannot {doing}: {error.strerror}", str(path)
     if error.errno in PERMISSION_CODES:
         return ReadOnlyError(text, path=location)

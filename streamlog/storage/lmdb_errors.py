@@ -27,6 +27,7 @@ from streamlog.errors import (
     UnsupportedFormatError,
 )
 from streamlog.runtime.address_space import address_space_hint
+from streamlog.runtime.prefork import stop_if_reloading
 from streamlog.storage import filesystem
 from streamlog.storage.statistics import blocking_reader
 
@@ -70,6 +71,7 @@ def named(error: Exception, path: str, data_file: str, engine: Any = None) -> Ex
 
     If the store is full, the optional `engine` (an `lmdb.Environment`) is used to find out why.
     """
+    stop_if_reloading()  # as in `filesystem.failed`
     name, text = type(error).__name__, str(error)
     file = os.path.join(path, data_file)
     code: int = getattr(error, "code", 0)

@@ -94,8 +94,10 @@ def _open_to_group(name: str, found: os.stat_result, group_id: int, parent: int 
     if found.st_gid != group_id:
         os.chown(name, -1, group_id, dir_fd=parent, follow_symlinks=False)
     bits = stat.S_IRWXG | stat.S_ISGID if stat.S_ISDIR(found.st_mode) else stat.S_IRGRP | stat.S_IWGRP
-    if found.st_mode & bits != bits:
-        mode = stat.S_IMODE(found.st_mode) | bits
+    mode = stat.S_IMODE(found.st_mode) | bits
+    if not mode & stat.S_IWOTH:
+        mode &= ~stat.S_ISVTX  # it would keep a member from replacing the socket that another has left
+    if mode != stat.S_IMODE(found.st_mode):
         try:
             os.chmod(name, mode, dir_fd=parent, follow_symlinks=False)
         except (NotImplementedError, ValueError):  # before glibc 2.32

@@ -195,3 +195,118 @@ def test_uwsgi_with_gevent_sends_batched_records_at_shutdown(tmp_path):
             server.terminate()
             server.wait(SECONDS)
         assert len(topic[0].read()) == 1
+
+
+UWSGI = "uwsgi --master --die-on-term --enable-threads --module preloaded:app --http-socket fd://{}"
+HOOKS = " --py-call-uwsgi-fork-hooks"
+PATCH = "from gevent import monkey; monkey.patch_all()\n"
+PRELOADED_APPLICATION = """
+import os, streamlog
+cluster = streamlog.open(os.environ["SHOP_DATA"], shared=True)
+cluster.create_topic("t", exist_ok=True)
+producer = cluster.producer(linger_ms=100_000)
+producer.send("t", b"loaded")
+
+def app(environ, start):
+    if environ["PATH_INFO"] == "/send":
+        producer.send("t", b"request").result()
+    start("200 OK", [("Content-Length", "6")])
+    return [b"%6d" % (producer.config.linger_ms if environ["PATH_INFO"] == "/send" else 0)]
+"""
+
+
+@contextmanager
+def preloaded(folder, command, source=PRELOADED_APPLICATION, **options):
+    (folder / "preloaded.py").write_text(source)
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        descriptor = listening.fileno()
+        with running(folder, command.format(descriptor), pass_fds=[descriptor], **options) as server:
+            yield server, listening.getsockname()[1]
+
+
+def stored_values(folder):
+    with streamlog.open(folder / "data", mode="r") as cluster:
+        return [record.value for record in cluster.topic("t")[0].read(max_records=10**6)]
+
+
+@pytest.mark.systems
+@pytest.mark.parametrize(
+    "command", ["gunicorn preloaded:app -w 2 -k gevent --preload -b fd://{}", UWSGI + HOOKS + " --gevent 10"]
+)
+def test_workers_write_if_a_preloaded_application_applies_gevent_first(tmp_path, command):
+    with preloaded(tmp_path, command, PATCH + PRELOADED_APPLICATION) as (_, port):
+        assert request(port, "GET", "/send") == (200, 100_000)
+        assert stored_values(tmp_path) == [b"loaded", b"request"]
+
+
+@pytest.mark.systems
+def test_gunicorn_master_with_greenlets_does_not_take_over(tmp_path):
+    (tmp_path / "gunicorn.conf.py").write_text(
+        "def on_exit(server):\n    __import__('preloaded').producer.send('t', b'late').result()"
+    )
+    command, source = "gunicorn preloaded:app -k gevent --preload -b fd://{}", PATCH + PRELOADED_APPLICATION
+    with preloaded(tmp_path, command, source, stderr=subprocess.PIPE) as (server, port):
+        assert request(port, "GET", "/") == (200, 0)
+        server.terminate()
+        assert b"gunicorn's master cannot run the brokers" in server.communicate(timeout=SECONDS)[1]
+
+
+@pytest.mark.systems
+def test_uwsgi_master_with_greenlets_needs_the_fork_hooks(tmp_path):
+    command, source = UWSGI + " --gevent 10 --need-app", PATCH + PRELOADED_APPLICATION
+    with preloaded(tmp_path, command, source, stderr=subprocess.PIPE) as (server, _):
+        assert b"add the uWSGI option py-call-uwsgi-fork-hooks" in server.communicate(timeout=SECONDS)[1]
+
+
+@pytest.mark.systems
+@pytest.mark.parametrize("hooks", ["", HOOKS])
+def test_uwsgi_master_neither_batches_nor_serves_other_processes(tmp_path, hooks):
+    with preloaded(tmp_path, UWSGI + hooks) as (server, port):
+        assert request(port, "GET", "/") == (200, 0)
+        assert stored_values(tmp_path) == [b"loaded"]
+        with streamlog.open(tmp_path / "data", shared="guest") as job, job.producer() as producer:
+            assert job.is_owner
+            server.send_signal(signal.SIGHUP)
+            until(
+                lambda: producer.send("t", b"job").result() and stored_values(tmp_path).count(b"loaded") == 2,
+                "uWSGI did not reload",
+            )
+            assert job.is_owner
+
+
+@pytest.mark.systems
+def test_uwsgi_master_does_not_write_to_reused_descriptors(tmp_path):
+    closing_like_a_reload = """
+import threading, traceback
+from streamlog.runtime import current_frames
+from time import sleep
+descriptors = range(streamlog.runtime.prefork.sentinels[0][0], 100)
+other = os.open("other", os.O_CREAT | os.O_RDWR)
+for descriptor in descriptors:
+    os.dup2(other, descriptor)
+sender = threading.Thread(target=lambda: producer.send("t", b"late").result())
+sender.start()
+while sender.is_alive() and "stop_if_reloading" not in str(traceback.format_stack(current_frames()[sender.ident])):
+    sleep(0.01)
+sender.join(0.1)
+os._exit(7 if sender.is_alive() else 1)
+"""
+    with preloaded(tmp_path, UWSGI, PRELOADED_APPLICATION + closing_like_a_reload) as (server, _):
+        assert server.wait(SECONDS) == 7
+    assert (tmp_path / "other").read_bytes() == b"" and stored_values(tmp_path) == [b"loaded"]
+
+
+@pytest.mark.systems
+def test_uwsgi_master_does_not_recover_from_a_closed_descriptor(tmp_path):
+    failing = """
+import errno, threading
+from streamlog.runtime import prefork
+from streamlog.storage.filesystem import failed
+os.close(prefork.sentinels[0][0])
+thread = threading.Thread(target=failed, args=("write", "JOURNAL", OSError(errno.EBADF, "closed")))
+thread.start()
+thread.join(0.5)
+os._exit(7 if thread.is_alive() else 1)
+"""
+    with preloaded(tmp_path, UWSGI, PRELOADED_APPLICATION + failing) as (server, _):
+        assert server.wait(SECONDS) == 7

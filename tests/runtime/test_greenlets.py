@@ -58,6 +58,30 @@ gevent.sleep(1.2)  # the link's greenlet wakes up every second
     assert (done.returncode, done.stderr) == (0, "")
 
 
+def test_parent_that_never_yields_does_not_block_its_child(tmp_path):
+    program = """
+cluster.create_topic("t", partitions=2)
+producer = cluster.producer()
+for value in (b"first", b"second"):
+    producer.send("t", value, partition=0).result()
+    assert cluster.is_owner
+    if (pid := monkey.get_original("os", "fork")()) == 0:
+        producer.send("t", b"child", partition=0).result()
+        os._exit(0)
+    assert monkey.get_original("os", "waitpid")(pid, 0)[1] == 0
+assert [record.value for record in cluster.topic("t")[0].read()] == [b"first", b"child", b"second", b"child"]
+"""
+    done = run(tmp_path, PATCH.format(""), IMPORT, OPEN, program)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
+@pytest.mark.long
+def test_owner_keeps_the_directory_when_it_runs_a_subprocess(tmp_path):
+    program = "import subprocess; subprocess.run(['true']); assert cluster.is_owner"
+    done = run(tmp_path, PATCH.format(""), IMPORT, OPEN, program)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 @pytest.mark.parametrize("shared", [True, False])
 @pytest.mark.parametrize("call", ["cluster.create_topic('u')", "producer.send('t', b'x').result()"])
 def test_patching_an_open_cluster_is_an_error(tmp_path, shared, call):

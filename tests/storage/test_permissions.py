@@ -59,6 +59,13 @@ def test_group_gets_existing_and_later_files(tmp_path):
         assert modes(path) == {0o060, 0o070}
 
 
+@pytest.mark.parametrize(("before", "after"), [(0o1770, 0o2770), (0o1777, 0o3777)])
+def test_group_directory_loses_the_sticky_bit_unless_everyone_can_write(tmp_path, before, after):
+    tmp_path.chmod(before)
+    streamlog.open(tmp_path, unix_group=str(os.getgid())).close()
+    assert stat.S_IMODE(tmp_path.stat().st_mode) == after
+
+
 def test_unknown_group_is_rejected_before_anything_is_created(tmp_path):
     with pytest.raises(ConfigError, match="no such group"):
         streamlog.open(tmp_path / "data", unix_group="no-such-group")

@@ -23,6 +23,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from streamlog._native import speedups
 from streamlog.backends.local.buffer_pool import BufferPool
 from streamlog.backends.local.group_commit import GroupCommit
@@ -34,6 +36,7 @@ from streamlog.config import ProducerConfig
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.format.compression import CODECS
+from streamlog.runtime.prefork import is_uwsgi_master
 
 if TYPE_CHECKING:
     from streamlog.backends.local.backend import WritableBackend
@@ -64,6 +67,9 @@ class RecordAccumulator:
         self, backend: WritableBackend, config: ProducerConfig, loop: CallersLoop | None = None
     ) -> None:
         """Create the accumulator. `loop` is the caller's event loop, whose thread must not be blocked."""
+        self.given_config = config
+        if is_uwsgi_master():  # it ends without running any hook, so it must hold nothing back
+            config = msgspec.structs.replace(config, linger_ms=0)
         self.config = config
         self.topics: dict[str, TopicBuffer] = {}
         self.is_closed = False

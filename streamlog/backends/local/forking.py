@@ -8,6 +8,8 @@ The child must close its copy of an environment before it can open the file, and
 parent was inside LMDB at the fork. A thread may need a second snapshot to end its first, so a pause that does
 not succeed quickly is lifted and tried again. If none succeeds, the child gets StoreForkedError.
 A fork in C has no pause, so its child gets that error unless the threads were idle.
+
+A parent that may be unable to serve its child first gives up the brokers; see `_stand_by`.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.errors import ClosedError
-from streamlog.runtime import ThreadedRuntime, TurnLock, forks, new_process_lock
+from streamlog.runtime import ThreadedRuntime, TurnLock, forks, greenlets, new_process_lock, prefork
 from streamlog.runtime.clock import SystemClock, give_way
 from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
@@ -56,6 +58,25 @@ def _directories() -> list[SharedDirectory]:
 
 def _before() -> None:
     forks.notice()
+    try:
+        _stand_by()
+    finally:
+        _pause()
+
+
+def _stand_by() -> None:
+    """Give up the brokers in uWSGI's master, and in a process whose greenlets may never run again."""
+    is_uwsgi = prefork.is_uwsgi_master()
+    if is_uwsgi or (greenlets.are_threads() and not prefork.is_called_by("subprocess", "gevent.subprocess")):
+        is_gunicorn = prefork.is_gunicorn_master()
+        if is_uwsgi or is_gunicorn:
+            worker_exit.flush()
+        for shared in _directories():
+            # gunicorn's master yields for an instant after each fork, so it could take over but never hand over.
+            shared.stand_by(may_own=not is_gunicorn)
+
+
+def _pause() -> None:
     _forking.acquire()
     deadline_ms, patience_ms = _clock.monotonic_ms() + PAUSE_MS_MAX, 2
     while _directories() and not _try_to_pause(patience_ms):
@@ -150,12 +171,13 @@ class InheritedProducer:
     is_foreign = True  # so closing it does nothing
     is_closed = False
     is_in_loop = False
-    pending_records = 0
+    pending_records = records_failed = 0
     transactions = None
 
     def __init__(self, cluster: Cluster, producers: list[Producer]) -> None:
         """Install the backend in the cluster's and the application's object for one producer."""
-        self.config: ProducerConfig = producers[0].config
+        self.given_config: ProducerConfig = cast("Any", producers[0]._backend).given_config
+        self.config = self.given_config
         self.topics: dict[str, Any] = {}
         self._cluster = cluster
         self._producers = [weakref.ref(producer) for producer in producers]

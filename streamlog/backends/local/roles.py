@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import sys
 from enum import Enum, IntEnum
 
 
 class Priority(IntEnum):
     """An owner hands the directory over to a process with a higher priority."""
 
+    STANDBY = -1
+    """A process that may be unable to serve others. It runs the brokers only for its own requests."""
     COMMAND = 0
     JOB = 1
     PROGRAM = 2
@@ -43,10 +44,4 @@ class Role(Enum):
             return Priority.SERVER
         if self is Role.COMMAND or (self is Role.GUEST and not is_owner):
             return Priority.COMMAND
-        return Priority.JOB if self is Role.JOB or _is_uwsgi_master() else Priority.PROGRAM
-
-
-def _is_uwsgi_master() -> bool:
-    """Return whether this process may be forked without warning, which the threads of an owner would not survive."""
-    worker_id = getattr(sys.modules.get("uwsgi"), "worker_id", None)
-    return worker_id is not None and worker_id() == 0
+        return Priority.JOB if self is Role.JOB else Priority.PROGRAM

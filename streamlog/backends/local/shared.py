@@ -10,6 +10,9 @@ that never hands over uses the brokers for all clients.
 `Cluster` and its topic and group handles hold the `SharedDirectory`, which forwards to the backend. That lets
 them reconnect in a forked child. Producers and consumers hold the backend itself.
 
+A process that may be unable to serve others stands by: it hands over to any other, and takes over only for its own
+requests. uWSGI's master always does. A process with greenlets does from a fork until it needs the brokers again.
+
 Invariants:
 
  1. The brokers are started and stopped under the registry's lock, like all LMDB environments of a directory.
@@ -39,11 +42,21 @@ from streamlog.config import ProducerConfig
 from streamlog.errors import (
     ClosedError,
     ClusterLockedError,
+    IllegalStateError,
     StorageError,
     StreamlogError,
     StreamlogTimeoutError,
 )
-from streamlog.runtime import WARNING, Logger, Runtime, ThreadedRuntime, call_all, forks, new_process_lock
+from streamlog.runtime import (
+    WARNING,
+    Logger,
+    Runtime,
+    ThreadedRuntime,
+    call_all,
+    forks,
+    new_process_lock,
+    prefork,
+)
 from streamlog.runtime.greenlets import ThreadKind
 from streamlog.storage import guests
 from streamlog.storage.directory import ClusterDirectory, locked_error
@@ -114,7 +127,8 @@ class SharedDirectory:
             _SimulatedLock(self.runtime) if is_simulated else registry.lock
         )
         self._key: object = None
-        self._is_handing_over = False
+        self._is_handing_over = self._stands_by = False
+        self._may_own = True
         self._ownerless_since_ms: int | None = None
 
     def __repr__(self) -> str:
@@ -150,6 +164,9 @@ class SharedDirectory:
                 )
             if self._joined is None:
                 self._thread_kind = ThreadKind()
+                if prefork.is_uwsgi_master():
+                    prefork.prepare_uwsgi_master()
+                    self._stands_by = not self.role.must_own
                 try:
                     self._joined = self._join()
                 except BaseException:
@@ -220,6 +237,7 @@ class SharedDirectory:
         with self._lock:  # a handover may have begun
             if self.local is not None:
                 _attach(guest, self.local)
+        guest.link.stands_by = self._stands_by
         guest.link.start(connection)
         return guest
 
@@ -227,6 +245,7 @@ class SharedDirectory:
 
     def _find_owner(self) -> Connection | None:
         """Connect to the owner. If there is none, try to become it, and return None."""
+        prefork.stop_if_reloading()
         if self._is_handing_over:
             return None
         self._check_not_deleted()
@@ -239,7 +258,7 @@ class SharedDirectory:
             except BaseException:
                 connection.close()
                 raise
-        elif self.local is None and not self._defers_to_another() and self._try_to_own() and self.guest:
+        elif self.local is None and self._wants_to_own() and self._try_to_own() and self.guest:
             return self._transport.connect(self.location)  # the guest of its own host
         return connection
 
@@ -250,6 +269,23 @@ class SharedDirectory:
             return
         guest.directory.check_in_place()
         guest.presence.restore()
+
+    def _wants_to_own(self) -> bool:
+        guest = self._joined
+        if guest is None or not self._stands_by:
+            return not self._defers_to_another()
+        if not (guest.link.has_requests or self._claims or self.handlers):
+            self._ownerless_since_ms = None
+            return False
+        if self._defers_to_another():
+            return False
+        if not self._may_own:
+            raise IllegalStateError(
+                f"no other process is using {self.location}, and gunicorn's master cannot run the brokers under "
+                "gevent once it has started a worker; write from a worker, or run `streamlog serve`"
+            )
+        self._stands_by = guest.link.stands_by = prefork.is_uwsgi_master()
+        return True
 
     def _defers_to_another(self) -> bool:
         priority = self.priority()
@@ -332,7 +368,27 @@ class SharedDirectory:
         local = self.local
         if self._claims or (local is not None and local.listeners):
             return Priority.SERVER
-        return self.role.priority(local is not None)
+        return self._usual_priority(local is not None)
+
+    def _usual_priority(self, is_owner: bool) -> Priority:
+        return Priority.STANDBY if self._stands_by else self.role.priority(is_owner)
+
+    def stand_by(self, *, may_own: bool) -> None:
+        """Stop the brokers before a fork, unless this process is a server. Its clients continue as a guest's."""
+        guest = self._joined
+        if guest is None or self.priority() is Priority.SERVER:
+            return
+        try:
+            self.check_usable()
+        except StreamlogError:
+            return  # its own calls report that
+        self._stands_by = guest.link.stands_by = True
+        self._may_own &= may_own
+        guest.presence.record_priority(self.priority())
+        deadline_ms = self.runtime.clock.monotonic_ms() + OPENING_MS_MAX
+        if self.local is not None and self._hand_over(Priority.SERVER):
+            while self._is_handing_over and self.runtime.clock.monotonic_ms() < deadline_ms:
+                self.runtime.waiter().wait(OPENING_POLL_MS)
 
     @contextmanager
     def owning(self) -> Iterator[BrokerCluster]:
@@ -374,7 +430,7 @@ class SharedDirectory:
             if guest is not None:
                 for producer in filter(None, producers):
                     producer.move_to(cast("WritableBackend", guest), FINISHING_MS)
-                guest.presence.record_priority(self.role.priority(False))
+                guest.presence.record_priority(self._usual_priority(False))
             self._stop_brokers()
         except StreamlogError as error:
             if not self.closed:
@@ -428,7 +484,7 @@ class SharedDirectory:
 
     def _staying_brokers(self) -> BrokerCluster | None:
         """Return the brokers if this process runs them, unless they are about to stop."""
-        return None if self._is_handing_over or self.role is Role.COMMAND else self.local
+        return None if self._is_handing_over or self._stands_by or self.role is Role.COMMAND else self.local
 
     # An owner looks topics up in its brokers. The guest's snapshots show a commit just before the brokers apply it,
     # so a direct producer could be given a topic that it does not know yet.

@@ -1,19 +1,31 @@
-"""Send the batched records of a worker process that ends without running the `atexit` hooks.
+"""Send the batched records of a process that ends without running the `atexit` hooks.
 
-`multiprocessing` skips these hooks, and so does uWSGI with gevent. Each has a hook of its own. Producers are
-flushed and not closed, because the application's hooks may follow.
+Both sides of a fork commonly end with `os._exit`: the workers of multiprocessing, Celery and socketserver, and the
+parent of a daemon. That function has no hook, so it is wrapped in those processes. uWSGI's workers end in C, and
+have a hook of their own. Producers are flushed and not closed, because the application's hooks may follow.
 """
 
 from __future__ import annotations
 
+import os
 import sys
 import weakref
 from collections.abc import Callable
-from typing import Any, Final, Protocol
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 
 from streamlog.client.cluster.registry import registry
-from streamlog.runtime import call_all, forks
-from streamlog.runtime.last_thread import call_after_other_threads
+from streamlog.errors import StreamlogError
+from streamlog.errors.wording import plural
+from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, forks, holds_lock
+from streamlog.runtime.prefork import is_called_by
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.producing.backend import ProducerBackend
+
+EXIT_MS_MAX: Final = 30_000
+"""The longest delay of `os._exit`, which may be a program's way out of a deadlock."""
 
 
 class Queue(Protocol):
@@ -27,40 +39,81 @@ class WorkerExit:
 
     def __init__(self) -> None:
         self.queues: weakref.WeakSet[Queue] = weakref.WeakSet()
-        self._finalizer: Any = None
+        self._real_exit: Callable[[int], NoReturn] | None = None
         self._uwsgi_hook: Callable[[], None] | None = None
 
     def register(self) -> None:
         """Install the hooks that are missing. Call this after opening a cluster."""
-        util: Any = sys.modules.get("multiprocessing.util")
-        if hasattr(util, "Finalize"):
-            if self._finalizer is None:
-                util.register_after_fork(self, WorkerExit.register)  # a starting worker drops all finalizers
-            if util.process.parent_process() is None:
-                self._finalizer = False
-            elif not (self._finalizer and self._finalizer.still_active()):
-                self._finalizer = util.Finalize(None, self._after_target, exitpriority=0)
+        if self._real_exit is None and forks.is_worker():
+            self._wrap_exit()
         uwsgi: Any = sys.modules.get("uwsgi")
         previous = getattr(uwsgi, "atexit", None)
         if uwsgi is not None and (previous is None or previous is not self._uwsgi_hook):
-            uwsgi.atexit = self._uwsgi_hook = lambda: call_all([*filter(None, [previous]), self._flush])
+            uwsgi.atexit = self._uwsgi_hook = lambda: call_all([*filter(None, [previous]), self._finish])
 
-    def _after_target(self) -> None:
-        call_after_other_threads(self._flush)  # some Python versions wait for them only after this hook
-        self._flush()
+    def before_fork(self) -> None:
+        if self._real_exit is None and _clusters():
+            self._wrap_exit()
 
-    def _flush(self) -> None:
-        forks.notice()
-        clusters = [
-            cluster for opened in list(registry.clusters.values()) for cluster in list(opened.handles)
-        ]
-        producers = [producer for cluster in clusters for producer in list(cluster._producers)]
-        call_all(
-            [
-                *(queue.flush for queue in list(self.queues)),
-                *(producer.flush for producer in producers if producer.pending_records),
-            ]
-        )
+    def flush(self) -> None:
+        """Deliver the records of all queues and producers, and log the failures."""
+        for queue in list(self.queues):
+            queue.flush()
+        for backend in _unfinished():
+            try:
+                # Unlike the producer, its backend can be flushed while another thread is closing it.
+                backend.flush(backend.config.delivery_timeout_ms)
+            except StreamlogError as error:
+                Logger().log(ERROR, "process %d could not deliver its records: %s", os.getpid(), error)
+
+    def _finish(self) -> None:
+        if forks.is_current[0]:  # otherwise all records are the parent's
+            for cluster in _clusters():
+                cluster._producers.stop()  # wait for the close of a collected producer
+            self.flush()
+
+    def _wrap_exit(self) -> None:
+        real_exit = self._real_exit = os._exit
+
+        def flush_and_exit(status: int) -> NoReturn:
+            """Send streamlog's batched records, and then exit without any other cleanup."""
+            try:
+                if forks.is_current[0] and (self.queues or _unfinished()):
+                    self._finish_in_time()
+            finally:
+                real_exit(status)
+
+        vars(os)["_exit"] = flush_and_exit
+
+    def _finish_in_time(self) -> None:
+        try:
+            if is_called_by("streamlog.client.producing.callbacks"):
+                self.flush()  # another thread's flush would wait for this delivery callback
+            elif not holds_lock():  # otherwise a signal handler has interrupted streamlog
+                task = ThreadedRuntime().spawn("streamlog-exit", self._finish)
+                call_all([partial(task.join, EXIT_MS_MAX)])  # survives one signal, such as Celery's SIGTERM
+        finally:
+            if count := sum(backend.pending_records for backend in _unfinished()):
+                Logger().log(
+                    ERROR, "process %d exits with %s unconfirmed", os.getpid(), plural(count, "record")
+                )
+
+
+def _clusters() -> list[Cluster]:
+    return [
+        cluster
+        for opened in list(registry.clusters.values())
+        if isinstance(opened.backend.runtime, ThreadedRuntime)
+        for cluster in list(opened.handles)
+    ]
+
+
+def _unfinished() -> list[ProducerBackend]:
+    """Return the producers that have records to deliver, or may have failures to report."""
+    backends = [producer._backend for cluster in _clusters() for producer in cluster._producers]
+    return [backend for backend in backends if backend.pending_records or backend.records_failed]
 
 
 worker_exit: Final = WorkerExit()
+os.register_at_fork(before=worker_exit.before_fork)
+forks.in_child(worker_exit.queues.clear)

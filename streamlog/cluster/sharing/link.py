@@ -37,7 +37,7 @@ from streamlog.errors import (
     StreamlogError,
 )
 from streamlog.errors.kept_errors import drop_frames, fresh_copy
-from streamlog.runtime import ERROR, Logger, Runtime, Task, interrupts_lock_holder
+from streamlog.runtime import ERROR, Logger, Runtime, Task, interrupts_lock_holder, prefork
 
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
@@ -87,6 +87,8 @@ class Link:
         self.closed = False
         self.local: BrokerCluster | None = None
         """The brokers, while this process runs them."""
+        self.stands_by = False
+        """Whether this process needs an owner only while it has requests. It then rarely searches for one."""
         self._runtime = runtime
         self._clock = runtime.clock
         self._poller = poller
@@ -129,7 +131,11 @@ class Link:
         connection = self._connection
         if connection is not None:
             connection.abort()
-            self._poller.wake()
+        self._poller.wake()
+
+    @property
+    def has_requests(self) -> bool:
+        return bool(self._requests)
 
     # -- sending ---------------------------------------------------------------------------------------------
 
@@ -140,10 +146,14 @@ class Link:
 
     def put(self, pending: Pending) -> None:
         """Queue a request for the next `advance`."""
+        if self.stands_by:
+            prefork.stop_if_reloading()
         with self._lock:
             number = next(self._numbers)
             self._requests[number] = self._unsent[number] = pending
             pending.taken = True
+        if self.stands_by and self._connection is None:
+            self._poller.wake()
 
     def post(self, request: object, on_done: Callable[[Pending], None] | None = None) -> Pending:
         """Send a request without waiting for the reply."""
@@ -412,7 +422,7 @@ class Link:
                 connection = None
             if not self.closed:
                 self._drop_abandoned()
-                self._poller.wait(pause_ms)
+                self._poller.wait(TICK_MS if self.stands_by and not self._requests else pause_ms)
                 pause_ms = min(pause_ms + 1, SEARCH_MS_MAX)
 
     def _on_failure(self, error: StreamlogError) -> None:

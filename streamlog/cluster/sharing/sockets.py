@@ -24,7 +24,7 @@ from itertools import islice
 from typing import Any, Final
 
 from streamlog.cluster.sharing.frames import FRAME_BYTES_MAX, split
-from streamlog.runtime import Runtime, forks, greenlets, new_process_lock
+from streamlog.runtime import Runtime, forks, greenlets, new_process_lock, prefork
 from streamlog.storage.directory import OWNER_SOCKET
 from streamlog.storage.filesystem import FILE_MODE, failed
 from streamlog.storage.permissions import give_away, is_for_group
@@ -295,6 +295,8 @@ class SocketPoller:
             events = self._poll.poll(None if timeout_ms is None else timeout_ms / self._unit_ms)
         finally:
             greenlets.stop_if_inherited()
+            if prefork.sentinels:
+                prefork.stop_if_reloading()
         ready = []
         for descriptor, _ in events:
             source = self._sources.get(descriptor)

@@ -1,8 +1,10 @@
-"""The end of a directory, of a program next to a command, and of a multiprocessing worker."""
+"""The end of a directory, of a program next to a command, and of a worker process."""
 
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 
 import pytest
 
@@ -78,3 +80,88 @@ def test_multiprocessing_worker_sends_its_batched_records_when_it_ends(directory
     assert directory.values(guest) == [b"inherited", b"own", b"thread"]
     with streamlog.open(f"{directory.path}/../exclusive") as exclusive:
         assert directory.values(exclusive) == [b"exclusive"]
+
+
+COLLECTED = """
+import multiprocessing, threading
+from streamlog.backends.local.accumulator import RecordAccumulator
+
+def work():
+    is_closing, is_exiting, flush, exit = threading.Event(), threading.Event(), RecordAccumulator.flush, os._exit
+    RecordAccumulator.flush = lambda *arguments: (is_closing.set(), is_exiting.wait(), flush(*arguments))
+    os._exit = lambda status: (is_exiting.set(), exit(status))
+    cluster.producer(linger_ms=600_000).send("t", b"x")
+    is_closing.wait()
+
+cluster = open_cluster()
+worker = multiprocessing.get_context("fork").Process(target=work)
+worker.start()
+worker.join()
+sys.exit(worker.exitcode)
+"""
+PRELUDE = """
+import os, sys
+
+def open_cluster():
+    import streamlog
+    return streamlog.open(sys.argv[1], shared=True, sync="off")
+
+def continue_in_child():
+    if pid := os.fork():
+        sys.exit(os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]))
+"""
+CREATE = "cluster = open_cluster(); producer = cluster.producer(linger_ms=600_000)\n"
+FORK, SEND, EXIT = "continue_in_child()\n", "producer.send('t', b'x')\n", "os._exit(0)\n"
+EXIT_IN_CALLBACK = """
+import threading
+cluster.create_topic("other")
+reporting = cluster.producer(linger_ms=600_000)
+reporting.send("other", b"first").add_done_callback(lambda _: (reporting.send("other", b"last"), os._exit(0)))
+from streamlog.client.cluster import worker_exit
+worker_exit.EXIT_MS_MAX = 600_000
+reporting.flush()
+threading.Event().wait()
+"""
+ENDINGS = {
+    "child": [CREATE, FORK, SEND, EXIT],
+    "child that imports streamlog": [FORK, CREATE, SEND, EXIT],
+    "delivery callback": [CREATE, FORK, SEND, EXIT_IN_CALLBACK],
+    "parent of a daemon": [CREATE, SEND, "os.fork()\n", EXIT],
+    "worker whose collected producer is closing": ["import streamlog\n", COLLECTED],
+}
+
+
+def run(directory, *parts):
+    command = [sys.executable, "-W", "ignore", "-c", "".join([PRELUDE, *parts]), directory.path]
+    return subprocess.run(command, capture_output=True, text=True, timeout=120)
+
+
+@pytest.mark.parametrize(
+    "ending", [name if name == "child" else pytest.param(name, marks=pytest.mark.long) for name in ENDINGS]
+)
+def test_os_exit_after_a_fork_sends_batched_records(directory, ending):
+    if "imports" in ending and sys.platform != "linux":
+        pytest.skip("only Linux marks a forked process")
+    guest = directory.guest(sync="off")
+    guest.create_topic("t")
+    done = run(directory, *ENDINGS[ending])
+    assert (done.returncode, done.stderr, directory.values(guest)) == (0, "", [b"x"])
+
+
+@pytest.mark.long
+def test_os_exit_is_unchanged_without_a_fork(directory):
+    assert run(directory, "original = os._exit\n", CREATE, "assert os._exit is original").returncode == 0
+
+
+@pytest.mark.long
+def test_os_exit_reports_records_that_it_cannot_deliver_in_time(directory):
+    stall = """
+from streamlog.client.cluster import worker_exit
+from streamlog.backends.local.accumulator import RecordAccumulator
+import threading
+cluster.create_topic('t')
+worker_exit.EXIT_MS_MAX = 50
+RecordAccumulator.flush = lambda *_: threading.Event().wait()
+"""
+    done = run(directory, CREATE, FORK, stall, SEND, "os._exit(7)")
+    assert done.returncode == 7 and "exits with 1 record unconfirmed" in done.stderr

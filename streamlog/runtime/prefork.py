@@ -1,0 +1,77 @@
+"""Recognize the master of a pre-forking server, which loads the application and then stops running its code.
+
+uWSGI's master runs no exit hook. At a reload it closes all descriptors before `exec`, while threads still run.
+Neither it nor gunicorn's master yields to greenlets.
+
+Sources: uWSGI's `uwsgi_reload` and `uwsgi_plugins_atexit`; gunicorn's `Arbiter`.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from contextlib import suppress
+from typing import Final
+
+from streamlog.errors import IllegalStateError
+from streamlog.runtime import forks, greenlets
+
+FORK_HOOKS: Final = "py-call-uwsgi-fork-hooks"
+
+sentinels: Final[list[tuple[int, os.stat_result]]] = []
+"""In uWSGI's master, a descriptor that is older than those of any shared directory. Empty in other processes."""
+
+
+def is_uwsgi_master() -> bool:
+    masterpid = getattr(sys.modules.get("uwsgi"), "masterpid", None)
+    return masterpid is not None and masterpid() == os.getpid()
+
+
+def is_called_by(*modules: str) -> bool:
+    """Return whether code of one of the modules is on the caller's stack."""
+    frame = sys._getframe().f_back
+    while frame is not None and frame.f_globals.get("__name__") not in modules:
+        frame = frame.f_back
+    return frame is not None
+
+
+def is_gunicorn_master() -> bool:
+    """Return whether gunicorn's master is the caller. A worker's stack also has the frames of its fork."""
+    return is_called_by("gunicorn.arbiter") and not is_called_by("gunicorn.workers.base")
+
+
+def prepare_uwsgi_master() -> None:
+    """Call this before uWSGI's master joins a shared directory.
+
+    Raises:
+        IllegalStateError: It could never give the directory up, as it has no threads and no notice of a fork.
+    """
+    has_hooks = sys.modules["uwsgi"].opt.get(FORK_HOOKS) not in (None, b"0", b"false", b"off", b"no")
+    if greenlets.are_threads() and not has_hooks:
+        raise IllegalStateError(
+            "uWSGI's master cannot share a directory after gevent's monkey patches unless Python is notified of its "
+            f"forks; add the uWSGI option {FORK_HOOKS} or lazy-apps"
+        )
+    if not sentinels:
+        descriptor, other_end = os.pipe()
+        os.close(other_end)
+        sentinels.append((descriptor, os.fstat(descriptor)))
+
+
+def stop_if_reloading() -> None:
+    """Never return once uWSGI has closed the descriptors, because their numbers may now belong to other files."""
+    for descriptor, opened in sentinels:
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(descriptor), opened):
+                continue
+        if is_uwsgi_master():
+            threading.Event().wait()  # `exec` ends the thread
+
+
+def _close_in_child() -> None:
+    while sentinels:
+        os.close(sentinels.pop()[0])
+
+
+forks.in_child(_close_in_child)
