@@ -14,6 +14,7 @@ from streamlog.client.cluster.staleness import stale_topic_error
 from streamlog.client.retrying import TRANSIENT_ERRORS, UNAVAILABLE_ERRORS
 from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 from streamlog.errors import NotLeaderOrFollowerError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
@@ -91,6 +92,7 @@ class Leaders:
         if fresh.topic_id != assigned.partition.topic_id:
             if not engine.reads_recreated_topics:
                 raise stale_topic_error(tp.topic, is_recreated=True)
+            Logger().log(WARNING, "%s-%d was deleted and recreated; reading continues in the new topic", *tp)
             engine.assignment.drop(tp)
             engine.assignment.open_partition(tp).paused = assigned.paused
         elif fresh is not assigned.partition:

@@ -27,6 +27,7 @@ import msgspec
 from streamlog.client.cluster.arrow_csv import CsvColumns
 from streamlog.client.cluster.latest import LatestRecords, at_offsets
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.cluster.staleness import check_topics, reject_recreated_topics, topic_ids
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
@@ -80,6 +81,7 @@ class TopicView:
                 )
         self._value, self._key = value, key
         self._make_consumer = make_consumer
+        self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
         self._latest, self._partitions = latest, count
         self._csv, self._has_rounded = CsvColumns(self._arrow), False
         self._registered: Any = None
@@ -150,7 +152,10 @@ class TopicView:
             yield from self._read(consumer)
 
     def _read(self, consumer: Consumer) -> Iterator[Columns]:
+        reject_recreated_topics(consumer)
         consumer.assign(list(self._ranges))
+        if self._cluster is not None:  # the ranges may be those of an earlier topic
+            check_topics(self._cluster, self._topic_ids)
         for tp, (start, _) in self._ranges.items():
             consumer.seek(tp, start)
         while not consumer.at_end:

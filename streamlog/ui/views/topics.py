@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from flask import Blueprint, Response, redirect, request
 from werkzeug.exceptions import NotFound, ServiceUnavailable
@@ -133,7 +134,8 @@ def heading(topic: TopicSample) -> dict[str, Any]:
 @blueprint.get("/topics/<name>")
 def topic_home(name: str) -> Any:
     if name.endswith(".json") and not current_site().cluster.describe_partitions(name):
-        return redirect(f"/topics/{find_topic(name.removesuffix('.json')).name}/messages.json")
+        path = f"/topics/{find_topic(name.removesuffix('.json')).name}/messages.json"
+        return redirect(f"{path}?{urlencode(request.args)}".removesuffix("?"))  # a script has no cookie
     return redirect(f"/topics/{find_topic(name).name}/messages")
 
 

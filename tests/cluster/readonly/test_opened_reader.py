@@ -116,3 +116,26 @@ def test_push_query_does_not_continue_with_a_recreated_topic(tmp_path: Path, col
         recreate_topic(owner, 6, 3)
         with pytest.raises(UnknownTopicOrPartitionError, match="'t' was deleted and recreated"):
             next(rows)
+
+
+def test_arrow_reads_fail_and_consumers_warn_if_the_topic_is_recreated(tmp_path: Path, caplog) -> None:
+    def write(owner, count):
+        owner.create_topic("events", partitions=2)
+        with owner.producer() as producer:
+            for number in range(count):
+                producer.send("events", b'{"pad": "%s"}' % (b"x" * 100_000), partition=number % 2)
+
+    with streamlog.open(tmp_path, sync="off") as owner:
+        write(owner, 200)
+        with streamlog.open(tmp_path, mode="r") as reader, reader.consumer() as consumer:
+            consumer.assign([TopicPartition("events", 0)])
+            batches = iter(reader.topic("events").arrow_batches())
+            next(batches)
+            assert consumer.poll(30)
+            owner.delete_topic("events")
+            write(owner, 210)
+            assert reader.topic("events").topic_id == owner.topic("events").topic_id
+            with pytest.raises(UnknownTopicOrPartitionError, match="deleted and recreated"):
+                list(batches)
+            assert consumer.poll(30)
+    assert "events-0 was deleted and recreated" in caplog.text
