@@ -106,6 +106,9 @@ class Table(SuggestsNames, Generic[K, V]):
         self, kind: str, given: object, change: Any, format: Format | None, with_key: bool
     ) -> Table[K, Any]:
         column = ColumnFunction(of_key_and_value(given, kind, self._plain_key) if with_key else given, kind)
+        keeps_bytes = kind == "filter" and self.node.reuses_bytes
+        if keeps_bytes:  # A later store relies on the values being equal to their bytes.
+            column = column.on_copies()
 
         def open(task: Task) -> Operate:
             def side(rows: RowBatch, values: list[Any]) -> list[Any]:
@@ -133,8 +136,13 @@ class Table(SuggestsNames, Generic[K, V]):
                 changed = [
                     old is not None or new is not None for old, new in zip(olds, new_values, strict=True)
                 ]
+                encoded = (
+                    change(rows.encoded, [new is not None for new in new_values])
+                    if keeps_bytes and rows.encoded
+                    else None
+                )
                 return RowBatch(
-                    rows.keys, new_values, None, rows.timestamps, rows.order, olds, headers=rows.headers
+                    rows.keys, new_values, encoded, rows.timestamps, rows.order, olds, headers=rows.headers
                 ).where(changed)
 
             return operate
@@ -150,6 +158,7 @@ class Table(SuggestsNames, Generic[K, V]):
                 is_table=True,
                 modifies=column.modifies,
                 shares=column.has_constants,
+                reuses_bytes=keeps_bytes,
                 arguments=described(value=format if kind == "map" else None, with_key=with_key),
             )
         )
