@@ -35,6 +35,7 @@ class Bound:
         self._reading: dict[bytes, tuple[Decode, int, RegisteredSchema]] = {}
         """For each frame including its message indexes: the decoder, the frame's size and the schema."""
         self._adopted: set[int] = set()
+        self.has_text_decimals = False
         self.shape: TypeShape = ANY
         """The type that it writes, once it is prepared."""
 
@@ -137,6 +138,8 @@ class Bound:
                     )
                 decode = writer.codec.decode if model is None else model.decoder(self._registry, writer)
                 self._reading[data[:start]] = decode, start, schema
+                if schema.type == "JSON" and writer.codec.shape.contains("decimal"):
+                    self.has_text_decimals |= writer.codec.has_text_decimals
         except SchemaRegistryError:
             raise
         except ValueError as error:

@@ -235,6 +235,7 @@ class JsonSchema(Parsed, Codec):
     ) -> TypeShape:
         name = node.get("type") or ("object" if "properties" in node else None)
         if name not in ("object", "array"):
+            self.has_text_decimals |= name == "string" and node.get("format") == "decimal"
             return _scalar(node, name)
         properties = node.get("properties") if name == "object" else None
         child = properties or node.get("additionalProperties" if name == "object" else "items")

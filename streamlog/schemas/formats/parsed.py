@@ -25,6 +25,9 @@ class Codec:
     has_read_raw_values = False
     """Whether a time that Python cannot represent has been decoded, as the integer that was stored."""
 
+    has_text_decimals = False
+    """Whether `decode` returns some decimals as strings. This is known once `shape` has been read."""
+
     @property
     def shape(self) -> TypeShape:
         """The type of the values."""

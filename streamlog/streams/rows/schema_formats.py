@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.registry import Registry, check_rules, prefix_of, registry_of
 from streamlog.schemas.serdes import Bound
@@ -59,7 +60,7 @@ class SchemaFormat(Format):
         self._bound: dict[str, Bound] = {}
         self._writers: dict[tuple[int, tuple[int, ...]], Writer] = {}
         """The schemas that the keys of `topic` have been seen with."""
-        self._header_frame = b""
+        self._header_frame, self._has_warned = b"", False
 
     @property
     def _registry(self) -> Registry:
@@ -85,8 +86,18 @@ class SchemaFormat(Format):
         return self.bound(self._own_topic).serialize(value)
 
     def decode(self, column: Bytes) -> list[Value]:
-        decode = self._decode_one if self._is_key else self.bound(self._own_topic).deserialize
-        return [None if data is None else decode(data) for data in column]
+        bound = self.bound(self._own_topic)
+        decode = self._decode_one if self._is_key else bound.deserialize
+        values = [None if data is None else decode(data) for data in column]
+        if bound.has_text_decimals and not (self.is_typed or self._is_key or self._has_warned):
+            self._has_warned = True
+            Logger("streamlog.streams").log(
+                WARNING,
+                "value=%s reads a JSON Schema whose decimals are strings, so they are compared and computed "
+                "with as text. Read them with serde.json_schema(Class), or convert them with Decimal()",
+                self.name,
+            )
+        return values
 
     # -- keys --------------------------------------------------------------------------------------------
 
