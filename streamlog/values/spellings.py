@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from datetime import datetime, time
 from decimal import Decimal
+from math import copysign
+from operator import methodcaller, not_
 from typing import Any, Final
 
 from streamlog.values.identity import identity
@@ -81,7 +84,7 @@ def scaled_like(value: Any, model: Any) -> Any:
 
 
 class NumberSpellings:
-    """Detects computed keys whose numbers are spelled so that equal ones can have different bytes.
+    """Detects computed keys whose numbers or times are spelled so that equal ones can have different bytes.
 
     The spelling of a computed key is part of the output and of stored state, so it cannot be normalized.
     """
@@ -98,16 +101,24 @@ class NumberSpellings:
         return bool(self._examples)
 
     def conflict(self, keys: Sequence[Any], position: tuple[Any, ...] = ()) -> tuple[Any, Any] | None:
-        """Add keys, and return two numbers with conflicting spellings if there have been any."""
+        """Add keys, and return two values with conflicting spellings if there have been any.
+
+        One time with an offset or one -0.0 is a conflict, because another step may compute its equal.
+        """
         kinds = self._types_in(keys)
         for kind in kinds & {tuple, list, dict}:
             some = keys if len(kinds) == 1 else [key for key in keys if type(key) is kind]
             for step, column in _columns(some, kind):
                 if found := self.conflict(column, (*position, step)):
                     return found
-        if kinds.isdisjoint((int, float, Decimal)):
+        for kind in kinds - {int, str, bytes}:
+            if found := _unusual(keys, kind, len(kinds) > 1):
+                return found
+        if kinds.isdisjoint((int, float, Decimal, bool)):
             return None
         seen = self._examples.setdefault(position, {})
+        if bool in kinds:
+            seen["boolean"] = True
         if int in kinds and "integer" not in seen:
             seen["integer"] = next(key for key in keys if type(key) is int)
         if float in kinds and "whole" not in seen:
@@ -118,9 +129,19 @@ class NumberSpellings:
         for number in (key for key in keys if type(key) is Decimal) if Decimal in kinds else ():
             _note_decimal(seen, number)
         pairs = [("integer", "whole"), ("integer", "shortest"), ("float", "shortest")]
+        pairs += [("boolean", "integer"), ("boolean", "whole"), ("boolean", "shortest")]
         if "padded" in seen and _scale(seen["padded"]) > _scale(seen["shortest"]):
             pairs.append(("shortest", "padded"))
         return next(((seen[one], seen[other]) for one, other in pairs if one in seen and other in seen), None)
+
+
+def _unusual(keys: Sequence[Any], kind: type, is_mixed: bool) -> tuple[Any, Any] | None:
+    """Return the first time with an offset or negative zero among the keys of a type, as a conflict."""
+    values = (key for key in keys if type(key) is kind) if is_mixed else keys
+    if issubclass(kind, (datetime, time)):
+        return next(((at, at) for at in filter(methodcaller("utcoffset"), values)), None)
+    zeros = filter(not_, values) if kind in (float, Decimal) else ()
+    return next(((zero, abs(zero)) for zero in zeros if copysign(1, zero) < 0), None)
 
 
 def _columns(keys: Sequence[Any], kind: type) -> Iterable[tuple[Any, Sequence[Any]]]:

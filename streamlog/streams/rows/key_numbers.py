@@ -1,9 +1,10 @@
-"""Warn about computed keys in which equal numbers can have different bytes, such as 1 and 1.0."""
+"""Warn about computed keys in which equal numbers or times can have different bytes, such as 1 and 1.0."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from datetime import datetime, time
 from decimal import Decimal, InvalidOperation
 from typing import TYPE_CHECKING, Any
 
@@ -24,6 +25,8 @@ class KeyNumbers:
         self._step, self._program = step, program
         self._spellings: NumberSpellings | None = NumberSpellings(types_in)
         self._stored: list[Any] = []
+        self.needs_encoding = False
+        """Whether a batch must be grouped by the bytes of its keys, as the store is, instead of with `==`."""
 
     def remember(self, stored: Iterable[bytes | None]) -> None:
         """Add some keys of a store that an earlier run has filled.
@@ -45,8 +48,18 @@ class KeyNumbers:
         if not pair and self._stored and spellings.has_numbers:
             stored, self._stored = self._stored, []
             pair = spellings.conflict(stored)
-        if pair:
-            self._spellings = None
+        if not pair:
+            return
+        self._spellings, self.needs_encoding = None, isinstance(pair[0], (bool, datetime, time))
+        if isinstance(pair[0], (datetime, time)):
+            Logger("streamlog.streams").log(
+                WARNING,
+                "the keys of %s have times such as %s. Equal times with different UTC offsets are different "
+                "keys. Convert them to UTC, for example with astimezone(timezone.utc)",
+                self._step,
+                pair[0],
+            )
+        else:
             Logger("streamlog.streams").log(
                 WARNING,
                 "the keys of %s have numbers such as %r and %r. Equal numbers of different types or scales can "
@@ -55,5 +68,6 @@ class KeyNumbers:
                 *pair,
                 "CAST them to a DECIMAL with a scale"
                 if program is None
-                else "Convert them to one type and scale, for example with float() or Decimal.quantize()",
+                else "Convert them to one type and scale, for example with float() or Decimal.quantize(), "
+                "and add 0 to remove the sign of -0.0",
             )

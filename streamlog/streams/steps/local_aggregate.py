@@ -212,9 +212,10 @@ class LocalAggregate:
             keys: list[Any] = rows.keys
         else:
             results, rows = all_computed(self._task, [column, *wanted], rows, self._node)
-            if self._spec.key_numbers is not None:
-                self._spec.key_numbers.check(results[0])
-            keys = _countable(results.pop(0))
+            keys, numbers = results.pop(0), self._spec.key_numbers
+            if numbers is not None:
+                numbers.check(keys)
+            keys = written_keys(keys) if numbers is not None and numbers.needs_encoding else _countable(keys)
         if keys is not rows.shown and has_none(keys):
             there = [key is not None for key in keys]
             self._drop(there.count(False))

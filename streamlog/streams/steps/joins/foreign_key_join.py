@@ -24,6 +24,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import UNNAMED, Bytes, Format
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import (
     EACH,
     OLDS,
@@ -72,13 +73,17 @@ def join_foreign(
         f"{left.node.meaning}-{word}-{right.node.meaning}-on-{foreign_key}"
     )
 
+    numbers = KeyNumbers(word, program)
+
     def spec(part: str) -> StoreSpec:
         return StoreSpec(f"{name}-{part}", program.format("msgpack", "value"), left.key_format)
 
     subscribe = Node(
         "subscribe",
         [left.node],
-        lambda task: SubscriptionSender(task, subscribe, foreign_key, not SIDES[word][1], right.key_format),
+        lambda task: SubscriptionSender(
+            task, subscribe, foreign_key, not SIDES[word][1], right.key_format, numbers
+        ),
         detail=foreign_key,
         asks=[VALUES, OLDS, EACH],
         store=spec("versions"),
@@ -121,11 +126,18 @@ class SubscriptionSender:
     """
 
     def __init__(
-        self, task: Task, node: Node, foreign_key: ColumnFunction, is_left_join: bool, format: Format
+        self,
+        task: Task,
+        node: Node,
+        foreign_key: ColumnFunction,
+        is_left_join: bool,
+        format: Format,
+        numbers: KeyNumbers,
     ) -> None:
         assert node.store is not None
         self._task, self._node, self._foreign_key, self._is_left_join = task, node, foreign_key, is_left_join
         self._versions, self._encode_key = task.store(node.store), KeyEncoder(format)
+        self._numbers = None if format.is_binary else numbers
 
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         output: Output = []
@@ -154,6 +166,8 @@ class SubscriptionSender:
         found: list[bytes | None] = [None] * len(values)
         if len(present):
             (results,), remaining = all_computed(self._task, [self._foreign_key], present, self._node)
+            if self._numbers is not None:
+                self._numbers.check(results)
             valid: list[Any] = remaining.keys
             for index, result in zip(valid, results, strict=True):
                 found[index] = self._encode_key(result)

@@ -18,6 +18,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.formats import written_keys
+from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
 from streamlog.streams.rows.typedefs import AnyStream
 from streamlog.streams.steps.evaluation import computed
@@ -128,6 +129,7 @@ def join_global(
     if chosen is None:
         stream = in_format(stream, table.spec.key_format)
     format = None if value is None else program.format(value, "value")
+    numbers = KeyNumbers(word, program)
 
     def open(task: Task) -> Operate:
         store, key_format = task.globals[table.topic], table.spec.key_format
@@ -141,6 +143,7 @@ def join_global(
             keys: list[Any] = rows.keys
             if chosen is not None:
                 results, rows = computed(task, chosen, rows, node)
+                numbers.check(() if key_format.is_binary else results)
                 keys = list(map(encode, results)) if key_format.is_binary else written_keys(results)
             if not check.is_done:
                 check.add(0, keys)
