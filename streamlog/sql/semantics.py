@@ -13,6 +13,7 @@ Version   Changes
 4         Columns whose names differ only in case are distinct, and TIMESTAMPDIFF counts complete units.
 5         All sums of floating-point numbers over a table are exact, and DISTINCT keeps NULL in every query.
           NaN equals NaN, `*` merges the columns of USING, and RANGE over a DATE needs an INTERVAL.
+6         -0.0 within an ARRAY, MAP or STRUCT is the same key as 0.0.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ FIRST_SEMANTICS: Final = 1
 SECOND_SEMANTICS: Final = 2
 THIRD_SEMANTICS: Final = 3
 FOURTH_SEMANTICS: Final = 4
-SEMANTICS: Final = 5
+FIFTH_SEMANTICS: Final = 5
+SEMANTICS: Final = 6
 """The version for new definitions, and for queries that are not stored."""
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 

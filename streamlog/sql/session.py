@@ -5,9 +5,11 @@ from __future__ import annotations
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from datetime import datetime, timedelta
+from datetime import datetime, time, timedelta
+from enum import Enum
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
+from uuid import UUID
 
 from streamlog.client.cancellation import Cancellation, check_cancelled, on_cancel
 from streamlog.client.rows import Rows
@@ -17,7 +19,7 @@ from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
 from streamlog.sql.functions.registry import register
-from streamlog.sql.functions.types import type_of
+from streamlog.sql.functions.types import TIME, cast, type_of
 from streamlog.sql.parsing.parser import ScriptStatement, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
 from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
@@ -178,8 +180,18 @@ class Sql:
 
 
 def _parameter(value: Any) -> Any:
-    """Convert the scalars of NumPy and pandas to Python values, and times to UTC, also in lists and dicts."""
-    if type(value) is list:
+    """Convert a value to the form that a column has for it, such as a UUID to a string, at any depth."""
+    if type(value) in (str, int, float):
+        return value
+    if isinstance(value, Enum):
+        return _parameter(value.value)
+    if isinstance(value, UUID):
+        return str(value)
+    if isinstance(value, (bytearray, memoryview)):
+        return bytes(value)
+    if isinstance(value, time):
+        return cast(value, TIME)
+    if type(value) in (list, tuple):
         return list(map(_parameter, value))
     if type(value) is dict:
         return {name: _parameter(item) for name, item in value.items()}

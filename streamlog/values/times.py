@@ -129,9 +129,15 @@ def timestamp_of(text: str) -> datetime:
     return found
 
 
+def without_date_zone(value: Any) -> Any:
+    """Remove the zone from a date such as "2024-03-01+02:00". Return any other value unchanged."""
+    zoned = isinstance(value, str) and len(value) > 10 and _DATE_WITH_ZONE.fullmatch(value.strip())
+    return zoned[1] if zoned else value
+
+
 def date_of(text: str) -> date:
     """Parse a date, which may be written as a timestamp at midnight UTC. Raises ValueError."""
-    found = in_utc(timestamp_of(text))
+    found = in_utc(timestamp_of(without_date_zone(text)))
     if found.time() != time():
         raise ValueError(f"{text!r:.80} has a time of day")
     day: date = found.date()

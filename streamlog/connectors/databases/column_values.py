@@ -26,7 +26,7 @@ import msgspec
 
 from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
-from streamlog.values.times import in_utc, time_of, timestamp_of
+from streamlog.values.times import in_utc, time_of, timestamp_of, without_date_zone
 
 Converter = Callable[[Any], Any]
 
@@ -417,7 +417,7 @@ def _date_range(value: Any) -> Any:
 
 
 def _date(value: Any) -> date:
-    timestamp = _timestamp(value)
+    timestamp = _timestamp(without_date_zone(value))
     if timestamp.time() != time():
         raise ValueError
     return timestamp.date()

@@ -23,12 +23,14 @@ from datetime import timedelta
 from decimal import Decimal
 from typing import Any, Final
 
+from streamlog.client.rows import ResultWarning
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
 from streamlog.sql.columns.vectors import operate
+from streamlog.sql.execution import warn
 from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.fast_forms import Variable, fast_form
@@ -154,8 +156,16 @@ class Compiler:
             message = f"there is no value for this ?; {len(self.scope.parameters)} were passed"
             raise self.scope.error(node, message)
         name, value = f"p{node.number}", self.scope.parameters[node.number]
-        self.names[name] = value
-        return CompiledExpression(name, type_of_value(value), value is None)
+        self.names[name], found = value, type_of_value(value)
+        if found == UNKNOWN and value is not None:
+            warn(
+                [
+                    ResultWarning(
+                        f"the parameter {value!r:.80} has no SQL type, so it equals no stored value", 1
+                    )
+                ]
+            )
+        return CompiledExpression(name, found, value is None)
 
     def name(self, node: syntax.Name) -> CompiledExpression:
         for names in reversed(self._locals):

@@ -221,13 +221,15 @@ def parse_local(text: str, pattern: str) -> tuple[datetime, str | None]:
     }
     get = found.get
     hour = get("hour", get("hour_of_half", 0) + 12 * (get("half") == 2))
+    if get("half", hour // 12 + 1) != hour // 12 + 1:
+        raise ValueError(f"the hour of {text!r:.80} contradicts its AM or PM; the 12-hour clock is hh")
     local = datetime(
         *(get("year", 1970), get("month", 1), get("day", 1)),
         *(hour, get("minute", 0), get("second", 0), get("microsecond", 0)),
     )
     if "day_of_year" in found:
         day = local.replace(month=1, day=1) + timedelta(days=found["day_of_year"] - 1)
-        if day.year != local.year or get("month", day.month) != day.month:
+        if day.year != local.year or (get("month", day.month), get("day", day.day)) != (day.month, day.day):
             raise ValueError(f"{text!r:.80} has an invalid day of the year; the day of the month is dd")
         local = day
     return local, get("zone")

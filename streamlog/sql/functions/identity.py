@@ -40,12 +40,14 @@ def are_several(kinds: set[type]) -> bool:
     return len(kinds - {bool} if int in kinds else kinds) > 1
 
 
-def storable(column: Column) -> list[SqlValue]:
-    """Convert values to types that a store or key can hold. Dates, times and decimals become strings."""
+def storable(column: Column, kept: tuple[type, ...] | None = None) -> list[SqlValue]:
+    """Convert values to JSON's types or those in `kept`. Dates, times and decimals become strings."""
     if isinstance(column, list) and _STORABLE.issuperset(map(type, column)):
         return column
     return [
-        value if value is None or isinstance(value, (str, int, float)) else msgspec.to_builtins(value)
+        value
+        if value is None or isinstance(value, (str, int, float))
+        else msgspec.to_builtins(value, builtin_types=kept)
         for value in column
     ]
 
@@ -58,13 +60,13 @@ def unified(value: SqlValue) -> SqlValue:
         return [unified(item) for item in value]
     if isinstance(value, dict):
         return {name: unified(item) for name, item in value.items()}
-    return value
+    return {"\0": value} if type(value) is bytes else value  # not the string that is its base64
 
 
 def written_out(column: Column) -> list[bytes | None]:
-    """Serialize each value as a table key. Equal values produce the same bytes."""
+    """Serialize each value for comparison. Equal values produce the same bytes."""
     nested = [trimmed(value, WHOLE_MAX) if isinstance(value, (list, dict)) else value for value in column]
-    return written_keys([unified(value) for value in storable(nested)])
+    return written_keys([unified(value) for value in storable(nested, (bytes,))])
 
 
 def comparable(values: list[SqlValue]) -> list[Any]:

@@ -29,6 +29,7 @@ from streamlog.sql.functions.timestamps import (
     moved,
     of_ms,
     part_of,
+    to_date,
     to_ms,
     to_timestamp,
     truncated,
@@ -47,7 +48,7 @@ from streamlog.sql.functions.types import (
 )
 from streamlog.sql.functions.zones import to_local, to_utc
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.times import in_utc
+from streamlog.values.times import in_utc, without_date_zone
 
 TAKE_UNITS: Final = {
     **dict.fromkeys(("TIMESTAMPADD", "TIMESTAMPSUB", "DATEADD", "DATESUB", "TIMEADD", "TIMESUB"), UNITS),
@@ -76,15 +77,11 @@ def _added(sign: int) -> Callable[[str, int, SqlValue], SqlValue]:
 
 
 def _day_added(sign: int) -> Callable[[str, int, SqlValue], date]:
-    return lambda unit, count, day: _day(moved(day, _span(unit, count), sign))
+    return lambda unit, count, day: to_date(moved(day, _span(unit, count), sign))
 
 
 def _time_added(sign: int) -> Callable[[str, int, time], time]:
     return lambda unit, count, at: (datetime.combine(EPOCH, at) + sign * count * SPANS[unit_of(unit)]).time()
-
-
-def _day(value: SqlValue) -> date:
-    return to_timestamp(value).date()
 
 
 def _format_timestamp(value: SqlValue, pattern: str, zone: str = "UTC") -> str:
@@ -137,7 +134,7 @@ def _from_days(days: int) -> date:
 
 
 def _to_days(day: SqlValue = None) -> int:
-    return (_day(_wall_ms() if day is None else day) - EPOCH.date()).days
+    return (to_date(_wall_ms() if day is None else day) - EPOCH.date()).days
 
 
 def _convert_zone(value: SqlValue, source: str, target: str) -> datetime:
@@ -161,7 +158,7 @@ def _bucket(width: timedelta | Months, value: SqlValue) -> datetime:
 
 def _last_day(value: SqlValue) -> date:
     first = to_timestamp(truncated("month", value))
-    return _day(moved(first, Months(1)) - timedelta(days=1))
+    return to_date(moved(first, Months(1)) - timedelta(days=1))
 
 
 def _trunc_type(types: Sequence[SqlType]) -> SqlType:
@@ -178,9 +175,12 @@ def _strftime(value: SqlValue, pattern: SqlValue) -> str:
 
 def _strptime(text: str, pattern: str) -> SqlValue:
     try:
-        return in_utc(datetime.strptime(text, pattern))
+        found = datetime.strptime(text, pattern)
     except re.error as error:  # The pattern repeats a directive.
         raise ValueError(str(error)) from None
+    if "%p" in pattern.replace("%%", "") and f"{found:%p}".lower() not in text.lower():
+        raise ValueError(f"the hour of {text!r:.80} contradicts its AM or PM; the 12-hour clock is %I")
+    return in_utc(found)
 
 
 FUNCTIONS: Final[Definitions] = {
@@ -193,7 +193,7 @@ FUNCTIONS: Final[Definitions] = {
     "FORMAT_TIMESTAMP": (_format_timestamp, STRING), "PARSE_TIMESTAMP": (java_parse, TIMESTAMP),
     "TIMESTAMPTOSTRING": (_format_timestamp, STRING),
     "STRINGTOTIMESTAMP": (lambda t, p, z="UTC": to_ms(java_parse(t, p, z)), BIGINT),
-    "FORMAT_DATE": (lambda day, pattern: java_format(to_timestamp(day), pattern), STRING),
+    "FORMAT_DATE": (lambda day, pattern: java_format(to_timestamp(without_date_zone(day)), pattern), STRING),
     "PARSE_DATE": (_parse_date, DATE),
     "FORMAT_TIME": (lambda t, pattern: java_format(datetime.combine(EPOCH, t), pattern), STRING),
     "PARSE_TIME": (lambda t, pattern: parse_local(t, pattern)[0].time(), TIME),
@@ -202,8 +202,8 @@ FUNCTIONS: Final[Definitions] = {
     "DATEADD": (_day_added(1), DATE), "DATESUB": (_day_added(-1), DATE),
     "TIMEADD": (_time_added(1), TIME), "TIMESUB": (_time_added(-1), TIME),
     # Functions from other SQL dialects.
-    "NOW": (lambda: of_ms(_wall_ms()), TIMESTAMP), "CURRENT_DATE": (lambda: _day(_wall_ms()), DATE),
-    "DATE": (_day, DATE), "DATE_TRUNC": (truncated, _trunc_type), "TIME_BUCKET": (_bucket, TIMESTAMP),
+    "NOW": (lambda: of_ms(_wall_ms()), TIMESTAMP), "CURRENT_DATE": (lambda: to_date(_wall_ms()), DATE),
+    "DATE": (to_date, DATE), "DATE_TRUNC": (truncated, _trunc_type), "TIME_BUCKET": (_bucket, TIMESTAMP),
     "DATE_DIFF": (between, BIGINT), "TIMESTAMPDIFF": (elapsed, BIGINT), "LAST_DAY": (_last_day, DATE),
     "EXTRACT": (part_of, lambda types: UNKNOWN), "EPOCH": (_part("epoch"), DOUBLE), "EPOCH_MS": (to_ms, BIGINT),
     **{

@@ -19,7 +19,7 @@ import msgspec
 
 from streamlog.errors.wording import closest
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.times import timestamp_of
+from streamlog.values.times import timestamp_of, without_date_zone
 
 EPOCH: Final = datetime(1970, 1, 1)
 _MS: Final = timedelta(milliseconds=1)
@@ -41,9 +41,14 @@ def to_moment(value: SqlValue) -> date:
     """
     if isinstance(value, date):
         return value
-    if isinstance(value, str) and len(value) == 10:
-        return to_timestamp(value).date()
+    if isinstance(value, str) and (len(value) == 10 or without_date_zone(value) != value):
+        return to_date(value)
     return to_timestamp(value)
+
+
+def to_date(value: SqlValue) -> date:
+    """Convert a value like `to_timestamp`, and return its day. A date with a zone keeps its day."""
+    return to_timestamp(without_date_zone(value)).date()
 
 
 def to_timestamp(value: SqlValue) -> datetime:
@@ -202,7 +207,9 @@ def part_of(part: str, value: SqlValue) -> int | float:
     name = _part(part)
     if isinstance(value, timedelta):
         return value.total_seconds() if name == "epoch" else int(value // SPANS[name])
-    return PARTS[name](to_timestamp(value))
+    return PARTS[name](
+        to_timestamp(without_date_zone(value) if type(value) is str and name != "epoch" else value)
+    )
 
 
 @lru_cache(256)

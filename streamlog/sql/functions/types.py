@@ -23,7 +23,7 @@ from msgspec.structs import replace
 
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
-from streamlog.sql.functions.timestamps import EPOCH, Months, to_timestamp
+from streamlog.sql.functions.timestamps import EPOCH, Months, to_date, to_timestamp
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.numbers import EXACT, PRECISION_MAX, is_altered
 from streamlog.values.times import in_utc, time_of
@@ -442,7 +442,7 @@ _CASTS: Final[dict[str, Callable[[Any, SqlType], Any]]] = {
     "DECIMAL": _to_decimal,
     "STRING": _to_text,
     "BYTES": lambda value, to: value.encode() if isinstance(value, str) else _to_bytes(value),
-    "DATE": lambda value, to: to_timestamp(value).date(),
+    "DATE": lambda value, to: to_date(value),
     "TIME": _to_time,
     "TIMESTAMP": lambda value, to: to_timestamp(value),
     "ARRAY": _to_list,

@@ -27,7 +27,7 @@ from streamlog.sql.functions.identity import storable, unified
 from streamlog.sql.functions.types import TEMPORAL, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.semantics import FIRST_SEMANTICS, SECOND_SEMANTICS
+from streamlog.sql.semantics import FIFTH_SEMANTICS, FIRST_SEMANTICS, SECOND_SEMANTICS, note_outdated
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
@@ -139,10 +139,14 @@ class RowExpressions:
         return StreamExpression(f"[{text}]", several)
 
     def _part_of_key(self, expression: syntax.Expression) -> Compute:
-        compute = self._storable(expression)
-        if self.semantics == FIRST_SEMANTICS or self._expressions.check(expression).type.name != "DOUBLE":
-            return compute
+        compute, of_key = self._storable(expression), self._expressions.check(expression).type
         # -0.0 equals 0.0, but would be a different key.
+        if of_key.name != "DOUBLE" and _has_double(of_key):
+            if self.semantics > FIFTH_SEMANTICS:
+                return lambda rows: _without_negative_zeros(compute(rows))
+            note_outdated("-0.0 within a key differs from 0.0")
+        if self.semantics == FIRST_SEMANTICS or of_key.name != "DOUBLE":
+            return compute
         return lambda rows: [value + 0.0 if type(value) is float else value for value in compute(rows)]
 
     def _storable(self, expression: syntax.Expression) -> Compute:
@@ -202,6 +206,20 @@ class RowExpressions:
     def _error(self, expression: syntax.Expression, error: Exception) -> SqlError:
         message = f"cannot evaluate this expression: {error}"
         return error_at(self._text, expression.at, expression.width, message)
+
+
+def _has_double(type: SqlType | None) -> bool:
+    return type is not None and (
+        type.name == "DOUBLE" or _has_double(type.element) or any(_has_double(own) for _, own in type.fields)
+    )
+
+
+def _without_negative_zeros(value: Any) -> Any:
+    if isinstance(value, dict):
+        return {name: _without_negative_zeros(item) for name, item in value.items()}
+    if isinstance(value, list):
+        return list(map(_without_negative_zeros, value))
+    return value + 0.0 if type(value) is float else value
 
 
 def _watched(compute: Compute, text: str) -> Compute:
