@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from datetime import datetime, time
+from datetime import datetime, time, timezone
 from decimal import Decimal
 from math import copysign
-from operator import methodcaller, not_
+from operator import not_
 from typing import Any, Final
 
 from streamlog.values.identity import identity
@@ -139,8 +139,8 @@ def _unusual(keys: Sequence[Any], kind: type, is_mixed: bool) -> tuple[Any, Any]
     """Return the first time with an offset or negative zero among the keys of a type, as a conflict."""
     values = (key for key in keys if type(key) is kind) if is_mixed else keys
     if issubclass(kind, (datetime, time)):
-        return next(((at, at) for at in filter(methodcaller("utcoffset"), values)), None)
-    zeros = filter(not_, values) if kind in (float, Decimal) else ()
+        return next(((at, at) for at in values if at.tzinfo is not timezone.utc and at.utcoffset()), None)
+    zeros: Iterable[Any] = filter(not_, values) if kind in (float, Decimal) else ()
     return next(((zero, abs(zero)) for zero in zeros if copysign(1, zero) < 0), None)
 
 
