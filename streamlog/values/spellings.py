@@ -137,10 +137,10 @@ class NumberSpellings:
 
 def _unusual(keys: Sequence[Any], kind: type, is_mixed: bool) -> tuple[Any, Any] | None:
     """Return the first time with an offset or negative zero among the keys of a type, as a conflict."""
-    values = (key for key in keys if type(key) is kind) if is_mixed else keys
+    values: Iterable[Any] = (key for key in keys if type(key) is kind) if is_mixed else keys
     if issubclass(kind, (datetime, time)):
         return next(((at, at) for at in values if at.tzinfo is not timezone.utc and at.utcoffset()), None)
-    zeros: Iterable[Any] = filter(not_, values) if kind in (float, Decimal) else ()
+    zeros = filter(not_, values) if kind in (float, Decimal) else ()
     return next(((zero, abs(zero)) for zero in zeros if copysign(1, zero) < 0), None)
 
 
