@@ -111,7 +111,7 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return _boolean
     if is_number_type(sa, kind):
         number = _number_converter(sa, kind, dialect)
-        return partial(_finite, number) if dialect == "mysql" else number
+        return partial(_finite, getattr(kind, "unsigned", False), number) if dialect == "mysql" else number
     if isinstance(kind, (sa.LargeBinary, sa.BINARY, sa.VARBINARY)) or type(kind).__name__.endswith("BLOB"):
         return _bytes
     if isinstance(kind, sa.ARRAY):
@@ -371,9 +371,9 @@ def _sqlite_number(value: Any) -> int | float:
     return _double(False, value)
 
 
-def _finite(convert: Converter, value: Any) -> Any:
+def _finite(is_unsigned: bool, convert: Converter, value: Any) -> Any:
     number = convert(value)
-    if not isfinite(number):
+    if not isfinite(number) or (is_unsigned and number < 0):
         raise ValueError
     return number
 

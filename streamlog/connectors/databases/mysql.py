@@ -44,6 +44,7 @@ _INVALID_ROW: Final = frozenset(
         *(1267, 1270, 1271, 1300, 3854, 3988),  # a string outside the column's character set
         *(ROW_TOO_LARGE, _PACKET_TOO_LARGE, 1301),
         *(1369, 1526, 1591, 3819, 4025),  # a failed check, or no partition for the row
+        *(1906, 3105),  # a value for a generated column
         *(1172, 1242, 1643, 1644),  # an error in a trigger
     }
 )
@@ -188,7 +189,7 @@ def retyped(table_definition: str, name: str, kind: str) -> str:
     """Return a column's line from SHOW CREATE TABLE with another type. MODIFY drops whatever it omits."""
     spellings = [f"{mark}{name.replace(mark, mark * 2)}{mark}" for mark in ("`", '"', "")]
     found = re.search(
-        rf"^  ({'|'.join(map(re.escape, spellings))}) \w+(?:\([\d,]+\))?(.*?),?$",
+        rf"^  ({'|'.join(map(re.escape, spellings))}) \w+(?:\([\d,]+\))?(?: unsigned)?(.*?),?$",
         table_definition,
         re.MULTILINE,
     )

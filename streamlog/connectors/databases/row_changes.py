@@ -13,6 +13,8 @@ from streamlog.connectors.databases.tables import Target
 from streamlog.record import Record
 
 UPSERT: Final = "upsert"
+MERGE: Final = "merge"
+"""An update, or else an insert. An upsert checks its row as a new one even if the key exists."""
 INSERT: Final = "insert"
 UPDATE: Final = "update"
 """An update of some columns, if the row exists."""
@@ -39,8 +41,9 @@ class Change(msgspec.Struct, gc=False):
 def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None) -> Change:
     """Return the change that an entry makes to a row. Raise `ValueError` if its new key does not fit."""
     if entry.fields is not None:
-        operation = INSERT if key is None else UPSERT
-        if not row.keys() >= target.required and target.keys and entry.is_partial:
+        is_complete = row.keys() >= target.required
+        operation = INSERT if key is None else UPSERT if is_complete and not target.computed_keys else MERGE
+        if not is_complete and target.keys and entry.is_partial:
             operation = UPDATE
         return Change(entry.record, target, operation, row, key)
     if entry.truncates:
@@ -61,6 +64,7 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
     truncations: dict[Target, Change] = {}
     latest: dict[Target, dict[object, Change]] = defaultdict(dict)
     has_cascaded = False  # change data capture has its own records for cascaded changes
+    inserted = {change.target for change in changes if change.operation == INSERT}
     for change in changes:
         rows = latest[change.target]
         if change.operation == DELETE:
@@ -72,6 +76,8 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
             rows.clear()
         elif change.key is None:
             rows[object()] = change
+        elif change.target in inserted:  # the database may generate this key for another row
+            return None
         else:
             previous = rows.pop(change.key, None)  # keep the order of the last changes
             combined = change if previous is None else _combined(previous, change)
@@ -127,12 +133,14 @@ def _combined(previous: Change, change: Change) -> Change | None:
     if change.operation == DELETE:
         return change
     target = change.target
-    omitted = [name for name in target.defaulted if name not in change.row and name not in target.required]
+    omitted = [name for name in target.defaulted if name not in change.row]
     if previous.operation == DELETE:
         # The delete restores defaults and may cascade. Change data capture has records for cascaded changes.
         may_cascade = target.is_referenced and not is_captured(previous.record)
         return None if omitted or may_cascade else change
     kept = {name: previous.row[name] for name in omitted if name in previous.row}
+    if kept and previous.operation == MERGE:  # it is rejected if the row does not exist
+        return None
     return msgspec.structs.replace(change, row={**kept, **change.row}) if kept else change
 
 

@@ -56,6 +56,10 @@ class RowIdentity:
             ConnectorError: A key has gained a field, so that different keys would share a row.
         """
         self._check_keys(target, entries)
+        for name in target.computed - target.computed_keys:
+            if any(target.by_column(entry.fields or {}).get(name) is not None for entry in entries):
+                message = f"column {name!r} of table {target.table.fullname!r} is generated, so its field is ignored"
+                self._warn(target, f"generated {name}", message)
         self._adopt_stored_keys(target, entries)
         rows: list[tuple[RowEntry, Fields, bool]] = []
         doubts: list[tuple[RowEntry, Fields, Fields]] = []

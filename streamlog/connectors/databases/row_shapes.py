@@ -155,7 +155,7 @@ def shape_of(
         converters: The converter of each writable column.
     """
     origin = tuple(name for name in ORIGIN if name in table.columns)
-    if origin not in ((), ORIGIN) or not converters.keys() >= set(keys):
+    if origin not in ((), ORIGIN):
         return None
     json_types = (
         *((sa.Boolean, bool), (sa.Integer, int), (sa.Float, float), (sa.Numeric, Decimal)),

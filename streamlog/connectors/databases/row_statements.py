@@ -6,10 +6,22 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from streamlog.connectors.databases.databases import OVERRIDES_IDENTITY, Database, RowConflictError
 from streamlog.connectors.databases.entries import Fields
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
-from streamlog.connectors.databases.row_changes import DELETE, MOVE, TRUNCATE, UPDATE, UPSERT, Change, runs
+from streamlog.connectors.databases.row_changes import (
+    DELETE,
+    INSERT,
+    MERGE,
+    MOVE,
+    TRUNCATE,
+    UPDATE,
+    UPSERT,
+    Change,
+    runs,
+)
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 
@@ -28,6 +40,8 @@ class RowWriter:
         self._connection = connection
         self._upserts: dict[tuple[object, ...], Any] = {}
         self._applied: list[Change] = []
+        self._new: set[int] = set()
+        """The `id` of each upsert that failed while its row did not exist."""
         self._is_restarted = False
         self._depth = 0
 
@@ -39,7 +53,13 @@ class RowWriter:
                 self._connection.execute(self._sa.delete(target.table))
             elif operation in (MOVE, UPDATE):
                 for change in run:
-                    self._update(target, change.row, change.new_key or change.row)
+                    self._update(
+                        target,
+                        target.equality.matches(change.row),
+                        change.new_key or _settable(target, change.row),
+                    )
+            elif operation == MERGE:
+                self._merge(target, [change.row for change in run])
             elif operation == DELETE:
                 self._delete(target, [change.row for change in run])
             else:
@@ -49,6 +69,7 @@ class RowWriter:
         """Apply the changes that the database accepts, and return the records of the others.
 
         A change that conflicts with other rows is retried after the rest, unless a later one has replaced it.
+        It is rejected if the later one has replaced it only in part.
         """
         failures = self._bisect(changes)
         failed = {id(change) for change, _ in failures}
@@ -58,6 +79,7 @@ class RowWriter:
             for index, change in enumerate(changes)
             if id(change) not in failed and (change.key is not None or change.operation == TRUNCATE)
         }
+        last_inserted = {one.target: at for at, one in enumerate(changes) if one.operation == INSERT}
         rejected: list[_Failure] = []
         is_reversed = False
         while True:
@@ -65,17 +87,19 @@ class RowWriter:
             for change, error in failures:
                 if change.operation == TRUNCATE or not isinstance(error, RowConflictError):
                     rejected.append((change, error))
-                elif all(
-                    last_applied.get((change.target, scope), -1) < position[id(change)]
-                    for scope in (TRUNCATE, (change.key,))
-                ):
+                elif last_applied.get((change.target, TRUNCATE), -1) < position[id(change)]:
                     pending.append((change, error))
             # Alternate the direction, so that a chain of references resolves in two passes.
             pending.sort(key=lambda failure: position[id(failure[0])], reverse=is_reversed)
             failures, has_progress = [], False
-            for change, _ in pending:
-                if last_applied.get((change.target, (change.key,)), -1) > position[id(change)]:
+            for change, error in pending:
+                if (last := last_applied.get((change.target, (change.key,)), -1)) > position[id(change)]:
+                    kept = change.row.keys() - changes[last].row.keys()
+                    if changes[last].operation != DELETE and not kept.isdisjoint(change.target.defaulted):
+                        rejected.append((change, error))
                     continue
+                if id(change) in self._new and last_inserted.get(change.target, -1) > position[id(change)]:
+                    change.operation = INSERT  # it must not overwrite a row whose key was generated since
                 if failure := self._bisect([change]):
                     failures += failure
                     continue
@@ -95,7 +119,13 @@ class RowWriter:
             self._applied += changes
             return []
         if len(changes) == 1:
-            return [(changes[0], error)]
+            [change] = changes
+            if change.operation in (UPSERT, MERGE) and not self._is_restarted:
+                if self._attempt(lambda: self._require(change.target, change.row)):
+                    self._new.add(id(change))
+                elif change.operation == UPSERT and not self._bisect([replace(change, operation=MERGE)]):
+                    return []  # only the default of an omitted column was invalid
+            return [(change, error)]
         half = len(changes) // 2
         return [*self._bisect(changes[:half]), *self._bisect(changes[half:])]
 
@@ -142,14 +172,18 @@ class RowWriter:
             self._sa.delete(target.table).where(*target.equality.matches({})), parameters
         )
 
-    def _update(self, target: Target, key: Fields, values: Fields) -> bool:
-        """Update the row with this key, and return whether it exists."""
-        if values is key:
-            values = {name: value for name, value in values.items() if name not in target.identities}
-            if not values:
-                return True
-        statement = self._sa.update(target.table).where(*target.equality.matches(key))
-        return bool(self._execute(target, statement, [values]).rowcount)
+    def _update(self, target: Target, conditions: list[Any], values: Fields) -> bool:
+        """Update the row that meets the conditions, and return whether it exists."""
+        if not values:
+            return bool(self._connection.scalar(self._sa.select(1).where(*conditions)))
+        return bool(
+            self._execute(target, self._sa.update(target.table).where(*conditions), [values]).rowcount
+        )
+
+    def _require(self, target: Target, row: Fields) -> None:
+        """Raise `ValueError` unless the table has a row with this key."""
+        if not self._update(target, target.equality.matches(row), {}):
+            raise ValueError(f"the database generates another {', '.join(target.keys)} than the record has")
 
     def _execute(self, target: Target, statement: Any, rows: list[Fields]) -> Any:
         """Execute an INSERT or UPDATE that sets the columns which all of the rows have."""
@@ -176,11 +210,15 @@ class RowWriter:
             values = (tuple(map(row.get, names)) for row in rows)
             copy_rows(self._database, self._connection, target.table, names, values, upsert)
             return
-        if set(map(len, rows)) != {len(names)}:
+        if set(map(len, rows)) != {len(names)} or target.computed_keys:
             rows = [{name: row.get(name) for name in names} for row in rows]
         has_percent = "%" in "".join(names)  # PyMySQL does not unescape it in the clause after VALUES
         if is_upsert and self._database.dialect == "mysql" and (target.has_other_unique_index or has_percent):
-            self._insert_or_update(target, rows)
+            insert = self._sa.insert(
+                target.table
+            )  # MySQL's upsert overwrites any row with the same unique value
+            if len(rows) == 1 or self._attempt(lambda: self._execute(target, insert, rows)):
+                self._merge(target, rows)
         else:
             statement = _insert_statement(self._database, target) if upsert is None else upsert
             if self._database.dialect == "postgresql" and len(rows) > 1:
@@ -188,14 +226,22 @@ class RowWriter:
                 statement = statement.returning(self._sa.literal_column("1"))
             self._execute(target, statement, rows)
 
-    def _insert_or_update(self, target: Target, rows: list[Fields]) -> None:
-        """Upsert by key only. MySQL's own upsert would overwrite any row with the same unique value."""
-        insert = self._sa.insert(target.table)
-        if len(rows) > 1 and self._attempt(lambda: self._execute(target, insert, rows)) is None:
-            return
+    def _merge(self, target: Target, rows: list[Fields]) -> None:
+        """Update or else insert each row. A row with another value in an identity column fails to be inserted."""
+        insert = _insert_statement(self._database, target)
         for row in rows:
-            if not self._update(target, row, row):
-                self._execute(target, insert, [row])
+            values = {name: row.get(name) for name in target.written_columns(row)}
+            same = [target.table.columns[name] == row[name] for name in target.identities & row.keys()]
+            if not self._update(target, target.equality.matches(row) + same, _settable(target, values)):
+                self._execute(target, insert, [values])
+            if target.computed_keys:
+                self._require(target, row)
+
+
+def _settable(target: Target, row: Fields) -> Fields:
+    """Return the values that an UPDATE can set."""
+    fixed = target.identities | target.computed
+    return {name: value for name, value in row.items() if name not in fixed}
 
 
 def _insert_statement(database: Database, target: Target) -> Any:

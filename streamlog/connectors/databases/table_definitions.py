@@ -285,7 +285,7 @@ class TableDefinitions:
         """Return the wider types that hold any of `values`: those that hold the most first, then the narrowest."""
         if name in target.domains or (name in target.keys and self._database.dialect != "postgresql"):
             return []  # another type would lose the constraints of a domain
-        if getattr(target.types[name], "unsigned", False):
+        if getattr(target.types[name], "zerofill", False):  # it implies UNSIGNED
             values = [value for value in values if not str(value).startswith("-")]
         counted = []
         for kind in self._wider_types(target, name, values, to_text):
@@ -296,15 +296,19 @@ class TableDefinitions:
     def _wider_types(self, target: Target, name: str, values: list[Any], to_text: bool) -> Iterator[Any]:
         """Yield the types that hold every value of a column's type, in order of preference."""
         sa, dialect, kind = self._sa, self._database.dialect, target.types[name]
-        if isinstance(kind, sa.Integer):
-            yield (
-                _mysql_types().BIGINT(unsigned=True) if getattr(kind, "unsigned", False) else sa.BigInteger()
-            )
+        is_unsigned = getattr(kind, "unsigned", False)
+        if isinstance(kind, sa.Integer) and not isinstance(kind, sa.BigInteger):
+            if is_unsigned:
+                yield _mysql_types().BIGINT(unsigned=True)
+            yield sa.BigInteger()
         is_float = isinstance(kind, sa.Float)
         if is_number_type(sa, kind) and dialect == "mysql" and not is_float:
             digits, scale = getattr(kind, "precision", None) or 0, getattr(kind, "scale", None) or 0
             precision, scale_max = _MYSQL_DECIMAL
-            yield sa.Numeric(precision, max(scale, min(scale_max, precision - digits + scale)))
+            scale = max(scale, min(scale_max, precision - digits + scale))
+            if is_unsigned:
+                yield _mysql_types().NUMERIC(precision, scale, unsigned=True)
+            yield sa.Numeric(precision, scale)
         elif is_number_type(sa, kind) and (dialect == "postgresql" or not is_float):
             yield self._decimal()
         if isinstance(kind, sa.Date):
@@ -348,7 +352,7 @@ class TableDefinitions:
     def _widening(self, target: Target, name: str, kind: Any) -> str:
         """Return the statement that changes a column's type and nothing else."""
         table, quoted = self._database.qualified(target.table), self._database.quoted(name)
-        compiled = self._compiled(kind).removesuffix(" UNSIGNED")
+        compiled = self._compiled(kind)
         with self._database.transaction() as connection:
             if self._database.dialect == "mysql":
                 definition = self._statement(f"SHOW CREATE TABLE {table}")(connection).one()[1]

@@ -56,6 +56,14 @@ _SQLITE_OTHER_TYPES: Final = (
     "WHERE type NOT LIKE 'NUM%' AND type NOT LIKE 'DEC%'"
 )
 _SQLITE_IS_STRICT: Final = "SELECT strict FROM pragma_table_list(:name)"
+_SQLITE_ROWID: Final = (
+    "SELECT name FROM pragma_table_info(:name) "
+    "WHERE pk AND 'pk' NOT IN (SELECT origin FROM pragma_index_list(:name))"
+)
+_MARIADB_PERIOD: Final = (
+    "SELECT column_name FROM information_schema.columns WHERE table_schema = COALESCE(:schema, DATABASE()) "
+    "AND table_name = :name AND generation_expression IN ('ROW START', 'ROW END')"
+)
 _MARIADB_CHECKS: Final = (
     "SELECT check_clause FROM information_schema.check_constraints "
     "WHERE constraint_schema = COALESCE(:schema, DATABASE()) AND table_name = :name"
@@ -102,7 +110,14 @@ class Target:
         }
         self._json_texts: set[str] = set()
         """MariaDB's JSON columns, which are text with a check."""
+        self._rowid: str | None = None
+        self._period: set[str] = set()
+        """The columns of MariaDB's system versioning. It appends one of them to each unique index."""
         self._correct_types(database, connection, names)
+        self.computed = self._period | {
+            str(column.name) for column in table.columns if column.computed is not None
+        }
+        """The generated columns, which no statement can set."""
         self.types.update(widened or {})
         self.is_inferred = has_marker(table, INFERRED)
         """Whether the sink chose the column types."""
@@ -113,7 +128,10 @@ class Target:
         self._by_case: dict[str, str | None] = {}
         for column in self.types if self._ignores_case or not self.is_inferred else ():
             self._by_case[self._fold(column)] = None if self._fold(column) in self._by_case else column
+        self._by_lower = {name.lower(): name for name in self.types if database.dialect == "sqlite"}
+        """SQLite itself ignores the case of ASCII letters only."""
         self._choose_keys(database, connection, names, key)
+        self.computed_keys = self.computed.intersection(self.keys)
         self.foreign_keys: list[dict[str, Any]] = []
         references = []
         if database.dialect != "sqlite":  # SQLite does not enforce foreign keys by default
@@ -143,6 +161,7 @@ class Target:
         """Read what SQLAlchemy does not reflect about the column types."""
         sa, dialect = database.sa, database.engine.dialect
         if database.dialect == "sqlite":  # it reads an unknown type, such as UUID, as NUMERIC
+            self._rowid = connection.scalar(sa.text(_SQLITE_ROWID), names)
             for name, declared in connection.execute(sa.text(_SQLITE_OTHER_TYPES), names).all():
                 if type(self.types.get(name)) is sa.NUMERIC:
                     self.types[name] = AnyValue()
@@ -155,6 +174,7 @@ class Target:
                 if isinstance(kind, sa.String):
                     kind.charset = getattr(kind, "charset", None) or default
         if getattr(dialect, "is_mariadb", False):
+            self._period = set(connection.scalars(sa.text(_MARIADB_PERIOD), names))
             checks = set(connection.scalars(sa.text(_MARIADB_CHECKS), names))
             quoted = {name: (f"`{name}`", f'"{name}"') for name in self.types}
             self._json_texts = {n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])}
@@ -187,8 +207,9 @@ class Target:
         for index, column, collation in connection.execute(
             database.sa.text(_UNIQUE_INDEXES[database.dialect]), names
         ):
-            found.setdefault(index, {})[column] = collation
-        primary = [str(column.name) for column in self.table.primary_key]
+            if column not in self._period:
+                found.setdefault(index, {})[column] = collation
+        primary = [str(column.name) for column in self.table.primary_key if column.name not in self._period]
         unique = [columns for columns in found.values() if None not in columns]
         self.unique_columns = [next(iter(columns)) for columns in unique if len(columns) == 1]
         wanted = [] if key is None else [key] if key in self.types else key.split(",")
@@ -220,10 +241,11 @@ class Target:
             column.name for column in table.columns if column.identity and column.identity.always
         }
         """The columns that are GENERATED ALWAYS AS IDENTITY. An insert can set them, but an update cannot."""
-        writable = [column for column in table.columns if column.computed is None]
+        writable = [column for column in table.columns if column.name not in self.computed]
         self.converters: dict[str, Converter] = {
-            str(column.name): converter_for(sa, self.types[column.name], database.dialect)
-            for column in writable
+            name: converter_for(sa, kind, database.dialect)
+            for name, kind in self.types.items()
+            if name not in self.computed or name in self.keys
         }
         self.converters.update(dict.fromkeys(self._json_texts & self.converters.keys(), mariadb_json))
         self._prepare_keys(database)
@@ -233,7 +255,8 @@ class Target:
             if column.identity
             or column.autoincrement is True
             or (column.primary_key and column.server_default)
-            if not column.nullable
+            or column.name == self._rowid
+            if column.primary_key or not column.nullable
         ]
         """The columns for which null means that the database generates a value."""
         self.defaulted = [
@@ -247,9 +270,10 @@ class Target:
         """The columns that are left to the database if a row omits them. The others are set to NULL."""
         self.required = {
             str(column.name) for column in writable if not column.nullable and column.server_default is None
-        }
+        }.difference(self._generated)
         """The columns without which a row cannot be inserted."""
-        self.shape = shape_of(sa, table, self.keys, self.converters) if self.allows_copy else None
+        is_loadable = self.allows_copy and not self.computed_keys
+        self.shape = shape_of(sa, table, self.keys, self.converters) if is_loadable else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
 
@@ -260,6 +284,7 @@ class Target:
         renamed: Fields = {}
         for name, value in fields.items():
             column = name if name in self.types else self._by_case.get(self._fold(name))
+            column = column or self._by_lower.get(name.lower())
             is_taken = column != name and (column in fields or column in renamed)
             renamed[name if column is None or is_taken else column] = value
         return renamed
@@ -280,10 +305,11 @@ class Target:
 
     def written_columns(self, row: Fields) -> list[str]:
         """Return the columns that a statement for this row sets."""
-        return [name for name in self.converters if name in row or name not in self.defaulted]
+        names = (name for name in self.converters if name not in self.computed)
+        return [name for name in names if name in row or name not in self.defaulted]
 
     def converted(self, fields: Fields, cells: Fields | None = None) -> Fields:
-        """Convert the fields that have a writable column.
+        """Convert the fields that have a writable column or a key column.
 
         Args:
             fields: The values by field name.

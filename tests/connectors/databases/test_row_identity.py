@@ -211,8 +211,7 @@ def test_sqlite_key_matches_the_spellings_of_other_programs(cluster, tmp_path) -
 
 
 def test_null_in_a_generated_key_is_generated(cluster, url: str) -> None:
-    kinds = {"sqlite": "INTEGER", "postgresql": "SERIAL", "mysql": "INT AUTO_INCREMENT"}
-    run(url, f"CREATE TABLE t (id {kinds[dialect_of(url)]} PRIMARY KEY, n INT)")
+    run(url, f"CREATE TABLE t (id {serial(url)} PRIMARY KEY, n INT)")
     send(cluster, "t", (None, {"id": None, "n": 5}), (None, {"id": None}), (b"9", {"id": None, "n": 6}))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 5), (2, None), (9, 6)]
@@ -231,3 +230,89 @@ def test_key_column_is_widened_only_on_postgresql(cluster, url: str) -> None:
     is_widened = dialect_of(url) == "postgresql"
     assert rejected(cluster, url, auto_evolve=True) == [None] * (not is_widened)
     assert run(url, "SELECT id FROM t ORDER BY n") == [(1.5,)] * is_widened + [(2,)]
+
+
+def serial(url: str) -> str:
+    return {"sqlite": "INTEGER", "postgresql": "SERIAL", "mysql": "INT AUTO_INCREMENT"}[dialect_of(url)]
+
+
+def test_tombstone_does_not_delete_a_row_that_is_generated_later(cluster, url: str) -> None:
+    run(url, f"CREATE TABLE t (id {serial(url)} PRIMARY KEY, n INT)")
+    send(cluster, "t", (b"1", None), (None, {"n": 1}), (b"2", {"n": 2}), (b"2", {"n": 3}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 1), (2, 3)]
+
+
+def test_later_change_does_not_overwrite_a_generated_row(cluster, url: str) -> None:
+    run(url, f"CREATE TABLE t (id {serial(url)} PRIMARY KEY, n INT)")
+    send(cluster, "t", (b"1", {"n": 1}), (None, {"n": 2}), (b"1", {"n": 3}))
+    assert rejected(cluster, url) == []
+    assert run(url, "SELECT n FROM t ORDER BY id") == [(3,), (2,)]
+
+
+def test_retried_change_does_not_overwrite_a_generated_row(cluster, tmp_path) -> None:
+    url = f"sqlite:///{tmp_path}/a.db"
+    run(url, "CREATE TABLE t (id INTEGER PRIMARY KEY, n INT UNIQUE)", "INSERT INTO t VALUES (1, 1), (2, 2)")
+    send(cluster, "t", (b"3", {"n": 1}), (b"2", {"n": 1}), (None, {"n": 3}), (b"1", None))
+    assert rejected(cluster, url) == [b"3"]
+    assert run(url, "SELECT * FROM t") == [(2, 1), (3, 3)]
+
+
+@pytest.mark.parametrize("rest", ["", "NOT NULL"])
+def test_null_keeps_the_generated_id_of_an_existing_row(cluster, url: str, rest: str) -> None:
+    run(url, f"CREATE TABLE t (id {serial(url)} {rest} PRIMARY KEY, u INT UNIQUE, n INT)")
+    run(url, "INSERT INTO t (u) VALUES (7), (8)")
+    send(cluster, "t", (b"7", {"id": None, "n": 1}))
+    export(cluster, url, "t", key="u")
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 7, 1), (2, 8, None)]
+
+
+@pytest.mark.parametrize("batch", [1, 2, 100])
+def test_omitted_required_column_keeps_its_value(cluster, url: str, batch: int) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, a INT NOT NULL, b INT, c INT DEFAULT 0)")
+    run(url, "INSERT INTO t VALUES (1, 1, 1, 1), (4, 4, 4, 4)")
+    records = [(b"2", {"a": 2}), (b"2", {"b": 2}), (b"3", {"c": 3}), (b"3", {"a": 3}), (b"4", None)]
+    send(cluster, "t", *records, (b"4", {"b": 4}), (b"1", {"c": 5}), (b"2", {"a": None}))
+    assert rejected(cluster, url, max_poll_records=batch) == [b"3", b"4", b"2"]
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 1, None, 5), (2, 2, 2, 0), (3, 3, None, 0)]
+
+
+def test_update_is_checked_with_the_kept_value_and_not_the_default(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, n INT, cap INT DEFAULT 0, CHECK (n <= cap))")
+    run(url, "INSERT INTO t VALUES (1, 0, 9)")
+    send(cluster, "t", (b"1", {"n": 5}), (b"2", {"n": 5}))
+    assert rejected(cluster, url) == [b"2"]
+    assert run(url, "SELECT * FROM t") == [(1, 5, 9)]
+
+
+def test_conflicting_change_that_is_only_partly_replaced_is_rejected(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, a INT NOT NULL UNIQUE, b INT)")
+    run(url, "INSERT INTO t VALUES (1, 1, 0), (2, 2, 0)")
+    send(cluster, "t", (b"1", {"a": 2}), (b"1", {"b": 5}))
+    assert rejected(cluster, url) == [b"1"]
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 1, 5), (2, 2, 0)]
+
+
+def test_generated_key_column_selects_the_row(cluster, url: str, caplog) -> None:
+    constraint = "PRIMARY KEY" if dialect_of(url) == "postgresql" else "UNIQUE"
+    computed = "INT GENERATED ALWAYS AS (a * 2) STORED"
+    run(url, f"CREATE TABLE t (a INT, b INT, id {computed}, g {computed}, {constraint} (id))")
+    send(
+        cluster,
+        "t",
+        *[(b"2", {"a": 1, "b": 1})] * 60,
+        (b"4", {"a": 2, "id": 4}),
+        (None, {"a": 3, "id": None}),
+    )
+    assert (rejected(cluster, url, key="id"), caplog.text) == ([], "")
+    send(cluster, "t", (b"2", {"a": 1, "b": 2, "g": 5}), (b"4", None), (b"6", {"a": 4}), (b"9", {"a": 5}))
+    assert rejected(cluster, url, key="id") == [b"6", b"9"]
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 2, 2, 2), (3, None, 6, 6)]
+    assert caplog.text.count("'g' of table 't' is generated") == 1
+
+
+def test_field_matches_a_column_in_another_case_beyond_ascii(cluster, url: str) -> None:
+    run(url, 'CREATE TABLE t ("É" INT PRIMARY KEY, "Änderung" INT)')
+    send(cluster, "t", ('{"é":1}'.encode(), {"änderung": 2}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(1, 2)]

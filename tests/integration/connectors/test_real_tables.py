@@ -444,3 +444,37 @@ def test_signal_in_a_trigger_rejects_its_row(cluster, url: str, signal: str) -> 
     send(cluster, "t", (b"1", {}), (b"2", {"day": "2026-01-02"}))
     assert rejected(cluster, url) == [b"1"]
     assert run(url, "SELECT * FROM t") == [(2, date(2026, 1, 2))]
+
+
+@only_mariadb
+@pytest.mark.parametrize("key", [None, "id"])
+@pytest.mark.filterwarnings("ignore:Unknown schema content")
+def test_period_columns_of_system_versioning_are_not_key_columns(cluster, url: str, key, caplog) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, a INT, s TIMESTAMP(6) GENERATED ALWAYS AS ROW START, "
+        "e TIMESTAMP(6) GENERATED ALWAYS AS ROW END, PERIOD FOR SYSTEM_TIME (s, e)) WITH SYSTEM VERSIONING",
+    )
+    send(cluster, "t", (b"1", {"a": 1}), (b"2", {"a": 2}), (b"1", {"a": 3, "s": "2026-01-01"}), (b"2", None))
+    export(cluster, url, "t", key=key, max_poll_records=2)
+    assert run(url, "SELECT id, a FROM t") == [(1, 3)]
+    assert caplog.messages == ["column 's' of table 't' is generated, so its field is ignored"]
+
+
+@only_mariadb
+def test_unsigned_column_becomes_signed_only_for_a_negative_number(cluster, url: str) -> None:
+    columns = "a INT UNSIGNED, b BIGINT UNSIGNED, c DECIMAL(5, 2) UNSIGNED, d INT UNSIGNED, z INT ZEROFILL"
+    run(url, f"CREATE TABLE t (id INT PRIMARY KEY, {columns})")
+    send(cluster, "t", (b"1", {"a": -1, "b": -1, "c": -1, "d": 0.5}), (b"2", {"z": -1}))
+    assert rejected(cluster, url, auto_evolve=True) == [b"2"]
+    assert run(url, "SELECT * FROM t") == [(1, -1, -1, -1, 0.5, None)]
+    assert re.findall(r'"(\w)" \S+ unsigned', definition(url)) == ["d", "z"]
+
+
+@only_postgresql
+def test_record_without_a_required_column_cannot_change_an_identity(cluster, url: str) -> None:
+    identity = "INT GENERATED ALWAYS AS IDENTITY"
+    run(url, f"CREATE TABLE t (id {identity} PRIMARY KEY, n {identity}, a INT NOT NULL)")
+    run(url, "INSERT INTO t (a) VALUES (1), (2)")
+    send(cluster, "t", (b"1", {"n": 1}), (b"2", {"n": 5}), (b"3", {}))
+    assert rejected(cluster, url) == [b"2", b"3"]
