@@ -6,17 +6,19 @@ A value that has no single Arrow type, such as a union of a number and a string,
 from __future__ import annotations
 
 import warnings
-from collections.abc import Callable
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from streamlog.schemas import frames
 from streamlog.schemas.decoding import Group, may_be_registered
 from streamlog.schemas.registry import registry_of
-from streamlog.schemas.tables import TopicSchema
+from streamlog.schemas.tables import TopicSchema, latest_keys
 from streamlog.values.keys import written_key
 from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import ANY, Convert, TypeShape, conversion, decode_exactly, from_json, to_json
+from streamlog.values.spellings import time_in_style, with_times
+from streamlog.values.versions import may_lose_data
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -52,15 +54,19 @@ class RegisteredColumns:
         schema = TopicSchema(self._registry, self._topic)
         return None if schema.type is None else self._arrow.array([], self._type(schema.shape))
 
-    def keys(self, part: Columns, encode: Callable[[Any], bytes] = to_json) -> list[bytes | None]:
+    def keys(self, part: Columns, is_identity: bool = False) -> list[bytes | None]:
         """Return the keys, with the registered ones as the text of their latest version."""
-        keys = list(part.keys or ())
+        keys, encode = list(part.keys or ()), _identity if is_identity else to_json
         if may_be_registered(keys, part.headers, is_key=True):
             for writer, rows, values in self._registry.decoder.column(keys, part.headers, is_key=True).groups:
                 if self._key_shape is None:
                     self._key_shape = TopicSchema(self._registry, self._topic, self._seen[True], True).shape
+                if is_identity and writer.schema.type == "JSON" and writer.codec.shape.contains("timestamp"):
+                    values = [with_times(value, writer.codec.shape, time_in_style) for value in values]
                 if writer.codec.shape != self._key_shape:
-                    values = _applied(conversion(writer.codec.shape, self._key_shape), values)
+                    values = _applied(
+                        latest_keys(self._registry, writer, self._topic, self._key_shape), values
+                    )
                 is_uuid = self._key_shape.kind == "uuid"  # an older version has it as a string
                 for row, value in zip(rows, values, strict=True):
                     keys[row] = value.encode() if isinstance(value, str) and not is_uuid else encode(value)
@@ -68,7 +74,7 @@ class RegisteredColumns:
 
     def identities(self, part: Columns) -> list[bytes | None]:
         """Return bytes that are the same for equal keys, whichever schemas they were written with."""
-        return self.keys(part, lambda key: written_key(str(key) if isinstance(key, UUID) else trimmed(key)))
+        return self.keys(part, is_identity=True)
 
     def values(self, part: Columns) -> Any:
         """Return the values as an array, or None if the topic has had no registered ones so far.
@@ -91,8 +97,7 @@ class RegisteredColumns:
         for writer, rows, values in groups:
             if writer.codec.has_read_raw_values:
                 values = [_without_raw_times(value, writer.codec.shape, self._topic) for value in values]
-            convert = conversion(writer.codec.shape, shape)
-            converted.update(zip(rows, _applied(convert, values), strict=True))
+            converted.update(zip(rows, self._as_shape(values, writer.codec.shape, shape), strict=True))
         if len(converted) < len(column):
             others = [
                 (row, data) for row, data in enumerate(column) if data is not None and row not in converted
@@ -100,9 +105,27 @@ class RegisteredColumns:
             converted.update((row, self._plain(data, shape)) for row, data in others)
         values = _applied(_with_json_text(shape), list(map(converted.get, range(len(column)))))
         try:
+            with suppress(TypeError):  # JSON Schema leaves a time that it cannot parse as a string
+                return self._arrow.array(values, self._type(shape))
+            values = [_without_raw_times(value, shape, self._topic) for value in values]
             return self._arrow.array(values, self._type(shape))
         except (TypeError, OverflowError) as error:
             raise ValueError(str(error)) from None
+
+    def _as_shape(self, values: list[Any], source: TypeShape, shape: TypeShape) -> list[Any]:
+        """Convert values to the topic's shape, and warn if that changes a number."""
+        converted = _applied(conversion(source, shape), values)
+        if shape.contains("double", "boolean") and may_lose_data(source, shape):
+            exact = shape.mapped(
+                lambda part: TypeShape("long") if part.kind in ("double", "boolean") else part
+            )
+            if converted != _applied(conversion(source, exact), values):
+                warnings.warn(
+                    f"Arrow rounds integers of {self._topic}, because another version of the schema has a "
+                    "double or a boolean for their field; a consumer reads them exactly",
+                    stacklevel=1,
+                )
+        return converted
 
     def _plain(self, data: bytes, shape: TypeShape) -> Any:
         """Decode JSON that was written without the registry."""
@@ -127,6 +150,10 @@ class RegisteredColumns:
         return arrow.type_for_alias(_ALIASES.get(shape.kind, "string"))
 
 
+def _identity(key: Any) -> bytes:
+    return written_key(str(key) if isinstance(key, UUID) else trimmed(key))
+
+
 def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
     try:
         return values if convert is None else [None if value is None else convert(value) for value in values]
@@ -136,8 +163,9 @@ def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
 
 def _without_raw_times(value: Any, shape: TypeShape, path: str) -> Any:
     """Replace the times that could not be decoded with None. Arrow would take their integers for microseconds."""
-    if type(value) is int and shape.kind in ("date", "time", "timestamp", "local"):
-        warnings.warn(f"{path} has a {shape.kind} outside Python's range, which becomes null", stacklevel=1)
+    if type(value) in (int, str) and shape.kind in ("date", "time", "timestamp", "local"):
+        problem = "outside Python's range" if type(value) is int else "that cannot be parsed"
+        warnings.warn(f"{path} has a {shape.kind} {problem}, which becomes null", stacklevel=1)
         return None
     if isinstance(value, list) and shape.element is not None:
         return [_without_raw_times(item, shape.element, path) for item in value]

@@ -8,9 +8,9 @@ A topic with several Protobuf messages has the fields of all of them.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from functools import cached_property
+from functools import cached_property, partial, reduce
 from typing import Any
 
 from msgspec.structs import replace
@@ -18,7 +18,9 @@ from msgspec.structs import replace
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.registry import Registry
-from streamlog.values.shapes import Field, TypeShape, either, may_be_versions, widened
+from streamlog.values.shapes import Convert, Field, TypeShape, conversion, either, may_be_versions, widened
+from streamlog.values.spellings import NOT_HELD, first_held, respelling
+from streamlog.values.versions import linked_versions, may_lose_data
 
 
 class TopicSchema:
@@ -62,47 +64,80 @@ class TopicSchema:
         except SchemaNotFoundError:
             return None
 
-    def _history(self) -> Iterator[TypeShape]:
-        """Yield the shapes of the data that was seen, and then those of the subject's versions, newest first."""
-        yield from (writer.codec.shape for writer in self._seen)
-        registry = self._registry
-        for version in reversed(registry.versions(self._subject, deleted=True)) if self._latest else ():
-            if shape := self._shape_of(registry.get(self._subject, version, deleted=True)):
-                yield shape
+    @cached_property
+    def _versions(self) -> dict[int, TypeShape]:
+        """The shapes of the subject's versions, oldest first."""
+        registry, subject = self._registry, self._subject
+        versions = registry.versions(subject, deleted=True) if self._latest else ()
+        shapes = {number: self._shape_of(registry.get(subject, number, deleted=True)) for number in versions}
+        found = {number: shape for number, shape in shapes.items() if shape}
+        return dict(zip(found, linked_versions(found.values()), strict=True))
+
+    def _widened(self, shape: TypeShape, keeps_names: bool = False) -> TypeShape:
+        for other in (*reversed(self._versions.values()), *(writer.codec.shape for writer in self._seen)):
+            shape = widened(shape, other, keeps_names)
+        return shape
 
     @cached_property
     def shape(self) -> TypeShape:
         """The shape. Its types are wide enough for the values of every version."""
-        shape = self._latest and self._shape_of(self._latest)
-        shape = shape or either(writer.codec.shape for writer in self._seen)
-        for other in self._history():
-            shape = widened(shape, other)
-        return shape
+        shape = self._versions.get(self._latest.version or 0) if self._latest else None
+        return self._widened(shape or either(writer.codec.shape for writer in self._seen))
 
-    def field(self, name: str) -> Field | None:
-        """Return the field with a name, in any letter case, from the newest version that has it.
+    def with_all_names(self, version: int | None) -> TypeShape:
+        """Return a shape whose records have their fields under the names of all versions.
 
-        Its records have their fields under the names of all versions, because any of them may be declared.
+        A name has the meaning that it has in `version`, or else in the first later version that has it. Any other
+        name has its newest meaning.
         """
-        return self._with_all_names.field_named(name)
-
-    @cached_property
-    def _with_all_names(self) -> TypeShape:
-        shape = self.shape
-        for other in self._history():
-            shape = widened(shape, other, keeps_names=True)
-        return shape
+        later = [
+            shape for number, shape in self._versions.items() if version is not None and number >= version
+        ]
+        shape = reduce(partial(widened, keeps_names=True), later or [self.shape])
+        return self._widened(shape, keeps_names=True)
 
 
-def key_shapes(registry: Registry, writer: Writer, topic: str, first_version: int = 0) -> list[TypeShape]:
-    """Return the distinct shapes of a key's versions, oldest first. They include the writer's."""
+def latest_version(registry: Registry, subject: str) -> int:
+    """Return the number of a subject's latest version, or 0 if it has none."""
+    latest = registry.latest(subject)
+    return 0 if latest is None else latest.version or 0
+
+
+def key_shapes(
+    registry: Registry, writer: Writer, topic: str, first_version: int = 0
+) -> tuple[TypeShape, list[TypeShape]]:
+    """Return the shape of a writer's keys, and the shapes of their versions, oldest first and including that one.
+
+    All versions share one default for a field. Otherwise different keys could be equal in a version without it.
+    """
     codec: Any = writer.codec
-    subject, message, shapes = f"{topic}-key", codec.descriptor.full_name if writer.indexes else None, []
+    subject, message = f"{topic}-key", codec.descriptor.full_name if writer.indexes else None
+    history: list[tuple[int, TypeShape]] = []
     with suppress(SchemaNotFoundError):
         for version in registry.versions(subject, deleted=True):
             with suppress(SchemaNotFoundError):
                 schema = registry.get(subject, version, deleted=True)
                 shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
-                if version >= first_version and shape not in shapes and may_be_versions(shape, codec.shape):
-                    shapes.append(shape)
-    return shapes if codec.shape in shapes else [*shapes, codec.shape]
+                if not any(
+                    shape == old and (at >= first_version or version < first_version) for at, old in history
+                ):
+                    history.append((version, shape))
+    written = [shape for _, shape in history]
+    written += [codec.shape] * (codec.shape not in written)
+    own = linked_versions(written, shares_defaults=True)[written.index(codec.shape)]
+    pairs = zip(history, linked_versions(written), strict=False)
+    shapes = linked_versions((shape for (at, _), shape in pairs if at >= first_version), shares_defaults=True)
+    shapes = [shape for shape in shapes if may_be_versions(shape, own)]
+    return own, shapes if own in shapes else [*shapes, own]
+
+
+def latest_keys(registry: Registry, writer: Writer, topic: str, latest: TypeShape) -> Convert | None:
+    """Return the function that converts a writer's keys to `latest`, or else the newest version that holds them."""
+    own, shapes = key_shapes(registry, writer, topic)
+    if latest in (own, writer.codec.shape):
+        return None
+    convert = conversion(own, latest)
+    if convert is None or not may_lose_data(own, latest):
+        return convert
+    check, others = respelling(own, latest), [respelling(own, shape) for shape in reversed(shapes)]
+    return lambda key: first_held(others, key) if check(key) is NOT_HELD else convert(key)

@@ -4,6 +4,7 @@
 |---|---|
 | `times` | how a date or time is parsed |
 | `shapes` | the logical types, the common type of two, and reading a value as another version |
+| `versions` | the aliases, enum values and defaults that versions take from their history |
 | `branches` | which record of a union a value is |
 | `numbers` | exact arithmetic, and whether a conversion changes a number |
 | `keys` | the bytes of a computed key, by which keys of different formats are compared |

@@ -86,6 +86,13 @@ class TypeShape(msgspec.Struct, frozen=True, dict=True):
     scale: int | None = None
     per_second: int | None = None
     """The unit of the integer as which Avro stores a time or timestamp."""
+    symbols: tuple[tuple[int, str], ...] = ()
+    """The numbers and names of a Protobuf enum, whose kind is `string`."""
+
+    def mapped(self, change: Callable[[TypeShape], TypeShape]) -> TypeShape:
+        """Apply a function to each nested shape, and then to this one."""
+        fields = tuple(replace(field, shape=field.shape.mapped(change)) for field in self.fields)
+        return change(replace(self, fields=fields, element=self.element and self.element.mapped(change)))
 
     def has_message_of(self, field: Field) -> bool:
         """Return whether this record is a version of the Protobuf message that a field belongs to."""
@@ -129,9 +136,16 @@ class TypeShape(msgspec.Struct, frozen=True, dict=True):
 ANY: Final = TypeShape("any")
 
 
+def without_symbols(shape: TypeShape) -> TypeShape:
+    """Replace the enums within a shape with plain strings."""
+    return shape.mapped(lambda part: replace(part, symbols=()))
+
+
 def either(shapes: Iterable[TypeShape]) -> TypeShape:
     """Return the shape of a value that has any one of several shapes. Records contribute all their fields."""
     first, *others = [*shapes] or [ANY]
+    if any(other != first for other in others):  # the numbers of different enums are unrelated
+        first, *others = map(without_symbols, (first, *others))
     if all(other == first for other in others):
         return first
     kinds = {first.kind, *(other.kind for other in others)}
@@ -241,6 +255,17 @@ def _as_integer(per_second: int) -> Convert:
     return convert
 
 
+def _by_number(source: TypeShape, target: TypeShape) -> Convert:
+    """Convert between Protobuf enums and integers. A name that the target lacks is kept."""
+    numbers: Any = {name: number for number, name in source.symbols}
+    names = dict(target.symbols)
+    if not names:
+        kind = bool if target.kind == "boolean" else int
+        return lambda value: kind(int(numbers.get(value, value)))
+    names = {number: name for number, name in source.symbols if name not in names.values()} | names
+    return lambda value: names.get(number := int(numbers.get(value, value))) or str(number)
+
+
 def _lenient(convert: Convert) -> Convert:
     """Leave a value that cannot be converted as it is, so that only its own column reports it."""
 
@@ -275,6 +300,10 @@ def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
         convert = _of_integer(target.kind, source.per_second or target.per_second)
     elif source.kind in _TIMES and target.kind in ("int", "long") and source.per_second:
         convert = _as_integer(target.per_second or source.per_second)
+    elif (source.symbols or target.symbols) and all(
+        side.symbols or side.kind in (*_DIGITS, "boolean") for side in (source, target)
+    ):
+        convert = _by_number(source, target)
     return convert and _lenient(convert)
 
 
@@ -287,7 +316,8 @@ def field_reader(record: TypeShape, wanted: Field) -> Convert:
     default, found = record.default_of(wanted), record.counterpart(wanted)
     if found is None:
         return lambda value: default
-    name, convert = found.name, conversion(found.shape, wanted.shape)
+    source = found.shape if found.message == wanted.message else without_symbols(found.shape)
+    name, convert = found.name, conversion(source, wanted.shape)
     if convert is None:
         return lambda value: value.get(name, default)
     if found.message and wanted.shape.kind == "array" != found.shape.kind:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from datetime import datetime, time, timezone
 from decimal import Decimal
@@ -12,9 +13,19 @@ from typing import Any, Final
 from streamlog.values.identity import identity
 from streamlog.values.numbers import EXACT, PRECISION_MAX, trimmed
 from streamlog.values.shapes import ANY, Convert, TypeShape, conversion
+from streamlog.values.times import in_utc, timestamp_of
 
 NOT_HELD: Final = object()
 """The result for a key that another version of its schema cannot hold."""
+_TIMESTAMP: Final = re.compile(r"(\d{4}-\d\d-\d\d[Tt ]\d\d:\d\d:\d\d)(?:\.(\d+))?([Zz]|[+-]\d\d:\d\d)")
+
+
+def first_held(respellings: Sequence[Convert], key: Any) -> Any:
+    """Return the first result that is not `NOT_HELD`."""
+    for respell in respellings:
+        if (other := respell(key)) is not NOT_HELD:
+            return other
+    return key
 
 
 def respelling(source: TypeShape, target: TypeShape, keeps_scales: bool = False) -> Convert:
@@ -67,6 +78,31 @@ def _numbers_as(value: Any, shape: TypeShape, keeps_scales: bool) -> Any:
     elif keeps_scales:
         return value
     return found if found == value else value
+
+
+def with_times(value: Any, shape: TypeShape, spell: Callable[[re.Match[str]], str]) -> Any:
+    """Respell the RFC 3339 timestamps in a JSON value. The groups are the seconds, the fraction and the zone."""
+    if isinstance(value, dict):
+        shapes = {field.name: field.shape for field in shape.fields}
+        return {
+            name: with_times(item, shape.element or shapes.get(name, ANY), spell)
+            for name, item in value.items()
+        }
+    if isinstance(value, list):
+        return [with_times(item, shape.element or ANY, spell) for item in value]
+    match = shape.kind == "timestamp" and isinstance(value, str) and _TIMESTAMP.fullmatch(value)
+    return spell(match) if match else value
+
+
+def time_in_style(match: re.Match[str], zone: str = "Z", digits: int = 0) -> str:
+    """Spell a timestamp in a zone, with at least that many digits of its fraction."""
+    try:
+        offset = timestamp_of(match[1] + "Z") - timestamp_of(match[1] + zone)
+        found = in_utc(timestamp_of(match[1] + match[3])) + offset
+    except (ValueError, OverflowError):
+        return match[0]
+    fraction = (match[2] or "").rstrip("0").ljust(digits, "0")
+    return f"{found.isoformat()[:19]}{fraction and '.'}{fraction}{zone}"
 
 
 def scaled_like(value: Any, model: Any) -> Any:

@@ -2,19 +2,26 @@
 
 A sink writes each key with its own scale. It also looks for the key without trailing zeros, and with the scales
 of the topic's oldest keys. Other spellings stay apart, so a topic that mixes scales causes a warning.
+
+JSON Schema's timestamps are related in the same way, by their zones and digits.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import re
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import registry_of
 from streamlog.values.numbers import trimmed
-from streamlog.values.spellings import NumberSpellings, scaled_like
+from streamlog.values.shapes import TypeShape
+from streamlog.values.spellings import NumberSpellings, scaled_like, time_in_style, with_times
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+
+_STYLES_MAX: Final = 4
 
 
 class KeyScales:
@@ -24,6 +31,10 @@ class KeyScales:
         self._cluster = cluster
         self._oldest: dict[str, list[Any]] = {}
         self._watched: dict[str, NumberSpellings] = {}
+        self._styles: dict[str, list[tuple[str, int]]] = {}
+        """For each topic, the first zones and numbers of digits that its keys' timestamps have had."""
+        self._traits: dict[tuple[str, str], object] = {}
+        self._warned: set[str] = set()
 
     def others(self, topic: str, key: Any) -> list[Any]:
         """Return the other spellings under which a destination may hold a decoded key."""
@@ -40,6 +51,39 @@ class KeyScales:
             )
         equal = [key, trimmed(key), *(scaled_like(key, oldest) for oldest in self._oldest[topic])]
         return list({repr(other): other for other in equal}.values())[1:]
+
+    def note_times(self, topic: str, keys: list[Any], shape: TypeShape) -> None:
+        """Note the styles of the timestamps in a batch of JSON keys."""
+        if topic not in self._styles:
+            self._read_oldest(topic)
+            self._styles[topic], keys = [], [*self._oldest[topic], *keys]
+        for key in keys:
+            with_times(key, shape, partial(self._note_time, topic))
+
+    def other_times(self, topic: str, key: Any, shape: TypeShape) -> list[Any]:
+        """Return a JSON key with its timestamps in the other styles that have been noted."""
+        if len(self._styles.get(topic, ())) < 2:
+            return []
+        styles = [partial(time_in_style, zone=zone, digits=digits) for zone, digits in self._styles[topic]]
+        return [other for spell in styles if (other := with_times(key, shape, spell)) != key]
+
+    def _note_time(self, topic: str, match: re.Match[str]) -> str:
+        styles, zone, digits = self._styles[topic], match[3], len(match[2] or "")
+        if (zone, digits) not in styles and len(styles) < _STYLES_MAX:
+            styles.append((zone, digits))
+        # Many writers omit the fraction of a whole second, which alone never spells one time in two ways.
+        traits = {"zone": zone, "fraction" if (match[2] or "").strip("0") else "whole": digits}
+        is_mixed = any(self._traits.setdefault((topic, name), own) != own for name, own in traits.items())
+        if is_mixed and topic not in self._warned:
+            self._warned.add(topic)
+            Logger("streamlog.connectors").log(
+                WARNING,
+                "the keys of %s have timestamps with different zones or digits, such as %s. Equal times can be "
+                "different keys in the destination. Write the keys in one form",
+                topic,
+                match[0],
+            )
+        return match[0]
 
     def _read_oldest(self, topic: str) -> None:
         first = [record for partition in self._cluster.topic(topic) for record in partition.read(0, 1)]

@@ -57,6 +57,9 @@ def decoded_records(
             topic: _key_converter(registry, writer, topic, scales)
             for topic in {records[row].topic for row in rows}
         }
+        for topic in converters if _has_free_times(writer) else ():
+            own = [key for row, key in zip(rows, keys, strict=True) if records[row].topic == topic]
+            scales.note_times(topic, own, writer.codec.shape)
         for row, key in zip(rows, keys, strict=True):
             converted[row] = converters[records[row].topic](records[row], key)
     groups, failures = registry.decoded(records, is_key=False, is_typed=reads == "columns")
@@ -76,6 +79,10 @@ def decoded_records(
     return [converted[row] for row in valid], [records[row] for row in valid]
 
 
+def _has_free_times(writer: Writer) -> bool:
+    return writer.schema.type == "JSON" and writer.codec.shape.contains("timestamp")
+
+
 def _with_headers(record: Record, headers: Headers) -> Record:
     return msgspec.structs.replace(record, headers=record.headers + headers)
 
@@ -84,11 +91,11 @@ def _key_converter(
     registry: Registry, writer: Writer, topic: str, scales: KeyScales
 ) -> Callable[[Record, Any], Record]:
     """Return a function that replaces a record's key, given its decoded value."""
-    own, is_json = writer.codec.shape, writer.schema.type == "JSON"
+    (own, shapes), is_json = key_shapes(registry, writer, topic), writer.schema.type == "JSON"
     # Protobuf does not fix the scale of a decimal, so one version has several spellings of it.
     has_free_scales = writer.schema.type == "PROTOBUF" and own.contains("decimal")
-    shapes = key_shapes(registry, writer, topic)
     routes = [(shape, respelling(own, shape, has_free_scales)) for shape in shapes]
+    has_free_times = _has_free_times(writer)
     is_text_or_bytes = {"string", "bytes"} <= {shape.kind for shape in shapes} and not is_json
 
     def versions(key: Any, text: str) -> KeyVersions:
@@ -105,6 +112,11 @@ def _key_converter(
     def convert(record: Record, key: Any) -> Record:
         data = key.encode() if isinstance(key, str) else json_of(writer, key, record, True)
         record, text = with_data(record, data, True), data.decode()
+        times = (
+            scales.other_times(topic, LOSSLESS.decode(data) if isinstance(key, dict) else key, own)
+            if has_free_times
+            else []
+        )
         if isinstance(key, bytes) or (is_text_or_bytes and isinstance(key, str)):
             held = [respell(key) for _, respell in routes] if is_text_or_bytes else [key]
             found = KeyVersions([*(_bare(other) for other in held if other is not NOT_HELD), text])
@@ -112,8 +124,12 @@ def _key_converter(
             found = versions(LOSSLESS.decode(data) if is_json else key, text)
             for other in scales.others(topic, key) if has_free_scales else ():
                 found.spellings.extend(versions(other, text).spellings)
+        elif times:
+            found = KeyVersions([text])
         else:
             return record
+        for other in times:
+            found.spellings.extend([other] if isinstance(other, str) else versions(other, text).spellings)
         return with_key_versions(record, data, found)
 
     return convert

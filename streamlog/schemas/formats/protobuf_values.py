@@ -176,7 +176,7 @@ class MessageCodec(Codec):
     def _element_reader(self, field: Any) -> Convert | None:
         if field.enum_type is None:
             return None if field.message_type is None else self._reader(field.message_type)
-        names = {value.number: value.name for value in reversed(field.enum_type.values)}
+        names = _enum_names(field)
         return lambda number: names.get(number) or str(number)
 
     def _field_reader(self, field: Any) -> Convert:
@@ -211,6 +211,8 @@ class MessageCodec(Codec):
             element = field.message_type.fields_by_name["value"] if is_map(field) else field
             if element.message_type is not None:
                 shape = self._shape(element.message_type, (*enclosing, name), budget)
+            elif element.enum_type is not None:
+                shape = TypeShape("string", symbols=tuple(sorted(_enum_names(element).items())))
             else:
                 shape = _scalar_shape(element)
             if is_repeated(field):
@@ -218,6 +220,10 @@ class MessageCodec(Codec):
             identity = field.number, name.removeprefix(f"{descriptor.file.package}.")
             fields.append(Field(field.name, shape, defaults[field.name], _is_nullable(field), (), *identity))
         return TypeShape("record", fields=tuple(fields))
+
+
+def _enum_names(field: Any) -> dict[int, str]:
+    return {value.number: value.name for value in reversed(field.enum_type.values)}
 
 
 def _scalar_shape(field: Any) -> TypeShape:

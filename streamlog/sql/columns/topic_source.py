@@ -117,6 +117,7 @@ class TopicSource:
         semantics: int | None = None,
         event_time: EventTime | None = None,
         cluster: Cluster | None = None,
+        value_version: int | None = None,
     ) -> None:
         """Create a source, sampling the topic if it has no declared schema.
 
@@ -149,7 +150,7 @@ class TopicSource:
         if layout is None and cluster is not None and may_have_schemas(cluster):
             from streamlog.sql.formats import schema_sample
 
-            self.registered = schema_sample.SchemaSample(cluster, topic)
+            self.registered = schema_sample.SchemaSample(cluster, topic, value_version)
         if layout is None:
             self._sample()
         else:

@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from functools import cached_property
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
-from streamlog.schemas.decoding import Group, may_be_registered
+from streamlog.schemas.decoding import Group, Writer, may_be_registered
 from streamlog.schemas.registry import registry_of
-from streamlog.schemas.tables import TopicSchema, key_shapes
-from streamlog.sql.formats.schema_values import SchemaValues, as_version, columns_of, decoded_or_text
+from streamlog.schemas.tables import TopicSchema, key_shapes, latest_keys, latest_version
+from streamlog.sql.formats.schema_values import SchemaValues, columns_of, decoded_or_text
 from streamlog.sql.typedefs import SqlValue
 from streamlog.values.shapes import Convert, TypeShape, may_be_versions
-from streamlog.values.spellings import NOT_HELD, respelling
+from streamlog.values.spellings import first_held, respelling
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -23,10 +23,12 @@ if TYPE_CHECKING:
 class SchemaSample:
     """The registered data among the records that have been added."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: Cluster, topic: str, value_version: int | None = None) -> None:
         self._registry, self._topic = registry_of(cluster), topic
+        self.value_version = value_version
+        """The version of the value's schema that names the columns. A stored query keeps it."""
         self._groups: list[Group] = []
-        self._respellings: dict[tuple[int, tuple[int, ...]], list[Convert]] = {}
+        self._respellings: dict[tuple[int, tuple[int, ...], bool], Convert | None] = {}
         self._has_values = False
         self.has_keys = False
         """Whether any key is registered data."""
@@ -52,7 +54,10 @@ class SchemaSample:
         schema = self.schema()
         if schema.type is None:
             return None
-        return SchemaValues(self._registry, self._topic, columns_of(schema.shape), schema)
+        if self.value_version is None:
+            self.value_version = latest_version(self._registry, f"{self._topic}-value")
+        columns = columns_of(schema.shape)
+        return SchemaValues(self._registry, self._topic, columns, schema, version=self.value_version)
 
     @cached_property
     def key_version(self) -> int | None:
@@ -61,34 +66,31 @@ class SchemaSample:
         A stored query replaces this with the version that was the latest at its creation. The keys in its
         state then stay the same when the subject changes.
         """
-        latest = self._registry.latest(f"{self._topic}-key")
-        return 0 if latest is None else latest.version
+        return latest_version(self._registry, f"{self._topic}-key")
 
     def keys(self, part: Columns, is_stored: bool) -> list[SqlValue]:
         """Decode the keys of a batch, so that equal keys of different versions have equal values."""
 
         def resolve(group: Group) -> list[Any]:
-            own = group.writer.codec.shape
-            if not is_stored and self._key_shape is not None and may_be_versions(own, self._key_shape):
-                return as_version(group.values, own, self._key_shape)
-            return group.values if self.key_version is None else self._respelled(group, self.key_version)
+            known = group.writer.schema.id, group.writer.indexes, is_stored
+            if known not in self._respellings:
+                self._respellings[known] = self._respelling(group.writer, is_stored)
+            convert = self._respellings[known]
+            return [key if key is None or convert is None else convert(key) for key in group.values]
 
         return decoded_or_text(self._registry, part.keys or (), part.headers, True, resolve)
 
-    def _respelled(self, group: Group, first_version: int) -> list[Any]:
-        """Convert each key to the first version that holds it exactly."""
-        writer, own = group.writer, group.writer.codec.shape
-        known = writer.schema.id, writer.indexes
-        if known not in self._respellings:
-            shapes = key_shapes(self._registry, writer, self._topic, first_version)
-            self._respellings[known] = [respelling(own, shape) for shape in shapes]
-        first, *others = self._respellings[known]
-        keys = [None if key is None else first(key) for key in group.values]
-        for respell in others:
-            keys = [
-                respell(old) if key is NOT_HELD else key for key, old in zip(keys, group.values, strict=True)
-            ]
-        return keys
+    def _respelling(self, writer: Writer, is_stored: bool) -> Convert | None:
+        """Return the function that converts a key to the first version that holds it exactly."""
+        if not is_stored and self._key_shape and may_be_versions(writer.codec.shape, self._key_shape):
+            return latest_keys(self._registry, writer, self._topic, self._key_shape)
+        if self.key_version is None:
+            return None
+        own, shapes = key_shapes(self._registry, writer, self._topic, self.key_version)
+        if not is_stored and shapes[0] != own:
+            shapes[1:] = reversed(key_shapes(self._registry, writer, self._topic)[1])
+        respellings = [respelling(own, shape) for shape in shapes]
+        return respellings[0] if len(shapes) == 1 else partial(first_held, respellings)
 
     @cached_property
     def _key_shape(self) -> TypeShape | None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from datetime import datetime
+from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
@@ -29,6 +30,7 @@ from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values import shapes, times
 from streamlog.values.shapes import Field, TypeShape
 from streamlog.values.times import in_utc
+from streamlog.values.versions import numbered_like
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -131,12 +133,15 @@ class SchemaValues(ValueDecoder):
         schema: TopicSchema | None = None,
         is_wrapped: bool = True,
         is_key: bool = False,
+        version: int | None = None,
     ) -> None:
-        """Create a decoder. Unless `is_wrapped` is true, the only column is the entire value."""
+        """Create a decoder. Unless `is_wrapped` is true, the only column is the entire value.
+
+        The columns are named as in `version` of the subject, which defaults to the latest.
+        """
         super().__init__(columns)
         self.registry, self._topic, self._schema, self._is_wrapped = registry, topic, schema, is_wrapped
-        self._is_key = is_key
-        self._wanted: dict[str, Field | None] = {}
+        self._is_key, self.version = is_key, version
 
     def fields(self, name: str) -> set[str]:
         return {"value", "headers"}
@@ -170,6 +175,10 @@ class SchemaValues(ValueDecoder):
         """Look up the topic's schema when the first registered data has been decoded."""
         if groups and self._schema is None:
             self._schema = TopicSchema(self.registry, self._topic, groups, self._is_key)
+
+    @cached_property
+    def _named(self) -> TypeShape:
+        return shapes.ANY if self._schema is None else self._schema.with_all_names(self.version)
 
     def _objects(
         self, values: Sequence[bytes | None], groups: list[Group], failures: dict[int, str], report: Report
@@ -227,16 +236,14 @@ class SchemaValues(ValueDecoder):
                 shape = shapes.widened(self._schema.shape, source, keeps_names=True)
             column = values if shape is source else as_version(values, source, shape)
         else:
-            if name not in self._wanted:
-                self._wanted[name] = None if self._schema is None else self._schema.field(name)
-            wanted = self._wanted[name]
+            wanted = self._named.field_named(name)
             if wanted is None or (written.counterpart(wanted) is None and wanted.number is None):
                 wanted = written.field_named(name) or wanted
             if wanted is None:
                 return [None] * len(values), shapes.ANY
             source = (written.counterpart(wanted) or wanted).shape
             if type_of_shape(source) == type:  # a declared column keeps its type when the subject changes
-                wanted = replace(wanted, shape=source)
+                wanted = replace(wanted, shape=numbered_like(source, wanted.shape))
             rows = [{} if value is None else value for value in values] if None in values else values
             column, shape = shapes.field_column(written, wanted, rows), wanted.shape
         is_json = group.writer.schema.type == "JSON"

@@ -43,6 +43,7 @@ Continuous = SimpleQuery | NestedQuery
 
 _KEY_VERSION: Final = " key"
 """The suffix of a topic's name under which `CatalogueEntry.found` has the version of its undeclared keys."""
+_VALUE_VERSION: Final = " value"
 
 
 class Planner:
@@ -79,6 +80,7 @@ class Planner:
         """Return the source for a topic, given its exact name. `before` is the stored query that reads it."""
         nonce = f"{runtime_of(self._cluster).random.getrandbits(128):032x}"
         remembered = None if before is None else before.found.get(name)
+        value_version = None if before is None else before.found.get(name + _VALUE_VERSION)
         source = TopicSource(
             self._cluster.consumer,
             name,
@@ -91,6 +93,7 @@ class Planner:
             semantics=None if before is None else before.semantics,
             event_time=None if known is None else known.event_time,
             cluster=self._cluster,
+            value_version=int(value_version) if isinstance(value_version, str) else None,
         )
         if before is not None and source.registered is not None:
             version = before.found.get(name + _KEY_VERSION)
@@ -231,6 +234,8 @@ class Planner:
         for source in (side.source for side in sides):
             if source.registered is not None and source.registered.key_version is not None:
                 persistent.found[source.name + _KEY_VERSION] = str(source.registered.key_version)
+            if source.registered is not None and source.registered.value_version is not None:
+                persistent.found[source.name + _VALUE_VERSION] = str(source.registered.value_version)
         return persistent
 
     def _side(

@@ -29,7 +29,12 @@ from streamlog.sql.persistent.replacement import check_upgrade
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import SEMANTICS
-from streamlog.sql.statements.schema_columns import exact_columns, register_schemas, with_schema_columns
+from streamlog.sql.statements.schema_columns import (
+    exact_columns,
+    register_schemas,
+    versions_of,
+    with_schema_columns,
+)
 from streamlog.sql.typedefs import Parameters
 from streamlog.values.numbers import PRECISION_MAX
 
@@ -64,7 +69,9 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         _check_unused(context, text, made, before)
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
-    context.catalogue.put(made.name, CatalogueEntry(written, semantics=semantics))
+    context.catalogue.put(
+        made.name, CatalogueEntry(written, semantics=semantics, versions=versions_of(context, known))
+    )
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 

@@ -69,6 +69,18 @@ def with_schema_columns(
     return written, statement, written
 
 
+def versions_of(context: Context, known: Declaration) -> dict[str, int]:
+    """Return the latest versions of the subjects that a declaration reads."""
+    formats = {"key": known.keys.format, "value": known.value_format}
+    parts = [part for part, format in formats.items() if format in SCHEMA_TYPES]
+    if not parts:
+        return {}
+    from streamlog.schemas.registry import registry_of
+    from streamlog.schemas.tables import latest_version
+
+    return {part: latest_version(registry_of(context.cluster), f"{known.topic}-{part}") for part in parts}
+
+
 def _inferred_columns(context: Context, name: str, topic: str, taken: Collection[str]) -> list[str]:
     """Return the definitions of a topic's JSON fields. Once a stream has key columns, no others are inferred."""
     fields = context.planner.topic(topic).inferred_fields if topic in context.cluster.topics else {}

@@ -23,6 +23,7 @@ from streamlog.schemas.serdes import Bound
 from streamlog.streams.rows.formats import Bytes, Format, exact_format
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.shapes import Misfit, TypeShape, from_json, may_be_versions
+from streamlog.values.versions import linked
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -158,7 +159,7 @@ class SchemaFormat(Format):
                 continue
             for other in list(self._writers.values()):
                 shapes = writer.codec.shape, other.codec.shape
-                if may_be_versions(*shapes) and (has_ids or shapes[0] != shapes[1]):
+                if may_be_versions(*shapes) and (has_ids or linked(*shapes) != linked(*shapes[::-1])):
                     raise _several_schemas(self.topic, other.schema.id, writer.schema.id)
             self._writers[writer.schema.id, writer.indexes] = writer
 

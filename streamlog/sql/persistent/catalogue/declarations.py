@@ -76,6 +76,8 @@ class Declaration(msgspec.Struct, frozen=True):
     cleanup_policy: str | None = None
     is_result: bool = False
     """Whether a query fills it."""
+    versions: dict[str, int] = {}
+    """See `CatalogueEntry.versions`."""
     cluster: Any = None
     """The cluster whose registry the formats use; see `bound`."""
 
@@ -86,7 +88,15 @@ class Declaration(msgspec.Struct, frozen=True):
             from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
             is_wrapped = len(keys.columns) > 1 or keys.format == "PROTOBUF"
-            rows = SchemaRows(cluster, self.topic, keys.format, dict(keys.columns), is_wrapped, is_key=True)
+            rows = SchemaRows(
+                cluster,
+                self.topic,
+                keys.format,
+                dict(keys.columns),
+                is_wrapped,
+                self.versions.get("key"),
+                is_key=True,
+            )
             rows.is_primary_key = self.kind == "TABLE"
             keys = msgspec.structs.replace(keys, registered=rows)
         elif self.value_format not in SCHEMA_TYPES:
@@ -100,7 +110,9 @@ class Declaration(msgspec.Struct, frozen=True):
         from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
 
         columns = {name: self.types[name] for name in self.value_names}
-        return SchemaRows(self.cluster, self.topic, self.value_format, columns, self.is_wrapped)
+        return SchemaRows(
+            self.cluster, self.topic, self.value_format, columns, self.is_wrapped, self.versions.get("value")
+        )
 
     @property
     def types(self) -> dict[str, SqlType]:
@@ -138,7 +150,13 @@ class Declaration(msgspec.Struct, frozen=True):
         elif self.value_format in SCHEMA_TYPES:
             from streamlog.sql.formats.schema_values import SchemaValues
 
-            values = SchemaValues(self.cluster.schemas, self.topic, self.columns, is_wrapped=self.is_wrapped)
+            values = SchemaValues(
+                self.cluster.schemas,
+                self.topic,
+                self.columns,
+                is_wrapped=self.is_wrapped,
+                version=self.versions.get("value"),
+            )
         values.is_result = self.is_result
         windows = (
             [] if self.keys.window_ms is None else [name for name in WINDOW_COLUMNS if name not in self.order]

@@ -67,6 +67,8 @@ class CatalogueEntry(msgspec.Struct):
     """The source topics whose keys the query rewrites, because some had other spellings when it was created."""
     rules: str | None = None
     """The query's rules, and with them its planner; see `common.rules`. If None, the form of the query decides."""
+    versions: dict[str, int] = {}
+    """For "key" and "value", the latest version of the subject when the columns were declared."""
 
     @property
     def declared(self) -> Declaration:
@@ -76,7 +78,9 @@ class CatalogueEntry(msgspec.Struct):
             SqlError: The statement is invalid.
         """
         assert self.create is not None
-        found = msgspec.structs.replace(declared_in(self.create, self.semantics), is_result=bool(self.query))
+        found = msgspec.structs.replace(
+            declared_in(self.create, self.semantics), is_result=bool(self.query), versions=self.versions
+        )
         if (
             self.query and found.kind == "TABLE" and found.keys.format == "KAFKA"
         ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.

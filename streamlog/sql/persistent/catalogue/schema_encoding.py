@@ -17,6 +17,7 @@ from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
 from streamlog.schemas.registry import check_rules, prefix_of, registry_of
+from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.conversions import MISREAD, makes_nulls, report_nulls
 from streamlog.sql.formats.column_decoders import (
     Report,
@@ -39,7 +40,8 @@ from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.typedefs import Column, SqlValue
-from streamlog.values.shapes import Field, Misfit, TypeShape
+from streamlog.values.shapes import Field, Misfit, TypeShape, without_symbols
+from streamlog.values.versions import numbered_like
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -64,13 +66,14 @@ class SchemaRows:
         format: str,
         columns: Mapping[str, SqlType],
         is_wrapped: bool,
+        version: int | None = None,
         is_key: bool = False,
     ) -> None:
         self._cluster, self._topic, self._is_key = cluster, topic, is_key
         self._subject = f"{topic}-{'key' if is_key else 'value'}"
         self._registry, self._type = registry_of(cluster), SCHEMA_TYPES[format]
         self._columns, self._is_wrapped = columns, is_wrapped
-        self._decoder = SchemaValues(self._registry, topic, dict(columns), is_key=is_key)
+        self._decoder = SchemaValues(self._registry, topic, dict(columns), is_key=is_key, version=version)
         self._encode: Callable[[Sequence[Any]], bytes] | None = None
 
     def _fits(self, shape: TypeShape) -> bool:
@@ -102,10 +105,23 @@ class SchemaRows:
                     "write to another topic, or use a producer"
                 )
             if fitting:
+                self._check_numbers(fitting[0])
                 return fitting[0]
             previous = writers[0].codec.shape
         text = schema_of(self._type, shape_of_columns(self._columns, self._is_wrapped), previous)
         return registry.writer(registry.register(self._subject, text, self._type))
+
+    def _check_numbers(self, writer: Writer) -> None:
+        """Raise SerializationError if a column would be written to another Protobuf field than it is read from."""
+        schema = TopicSchema(self._registry, self._topic, [Group(writer, (), [])], self._is_key)
+        shape = without_symbols(writer.codec.shape)
+        declared = numbered_like(shape, without_symbols(schema.with_all_names(self._decoder.version)))
+        for name in self._columns:
+            if shape.field_named(name) != declared.field_named(name):
+                raise SerializationError(
+                    f"the latest version of {self._subject} has other field numbers for the column {name}; "
+                    "declare the stream or table again with CREATE OR REPLACE"
+                )
 
     def _messages(self) -> list[str]:
         """Return the names of the Protobuf messages among the first records of the topic."""
