@@ -2,7 +2,8 @@
 
 A source is a function that takes its last stored position, or `None` on the first run. It yields pairs of a
 list of records and the position after them. An empty list means that no data is available. The source is then
-polled again after a short delay, unless the connector was asked to stop at the end of the data.
+polled again after a short delay, unless the connector was asked to stop at the end of the data. While a source
+sets `is_provisional`, a retry would fetch its batches again, so they do not reset the backoff or the timeout.
 
 See `source_tasks.py` for partitioned sources, which consist of several such functions.
 """
@@ -85,7 +86,9 @@ class SourceConnector(Connector):
                 if count is None:
                     parts.remove(part)
                 else:
-                    self.succeed(count - part.skipped)
+                    self.records += count - part.skipped
+                    if not getattr(self.subject, "is_provisional", False):
+                        self.succeed(0)
                     has_records = has_records or count > 0
             if parts and not has_records:
                 if is_last_poll:

@@ -23,9 +23,10 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import timedelta
+from itertools import chain, islice, takewhile
 from json import detect_encoding
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, unquote_plus
 
 import msgspec
 
@@ -49,6 +50,7 @@ REFETCH_MS: Final = 3_600_000
 NO_CONTENT: Final = frozenset({204, 205})
 JSON_LINES: Final = re.compile("ndjson|json-?l(ines)?$")
 """The media types of JSON Lines. A response of another type is read as JSON Lines if it is not one document."""
+LIST_INDEX: Final = re.compile(r"(^|\.)-?\d+(\.|$)")
 UNTYPED: Final = ("text/plain", "application/octet-stream")
 VALIDATORS: Final = {"etag": "if-none-match", "modified": "if-modified-since"}
 """The request header for each validator in the position."""
@@ -59,6 +61,7 @@ _raw = msgspec.json.Decoder(msgspec.Raw).decode
 class _Page(NamedTuple):
     response: Response
     items: list[msgspec.Raw]
+    content: msgspec.Raw | None
 
 
 def http(
@@ -132,8 +135,8 @@ class HttpSource:
         self._clock = SystemClock()
         self._warnings: set[str] = set()
         self._checked_paths: set[str] = set()
-        self._cursor_follows_links = False
-        """Whether the cursor is known to lead to the same items as the `Link` header."""
+        self.is_provisional = False
+        """Whether a retry would fetch the latest batch again."""
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
@@ -143,9 +146,12 @@ class HttpSource:
         try:
             while True:
                 due_ms = self._clock.monotonic_ms() + self._every_ms
+                cursor = state.get("cursor")
                 for records in poll(state, seen):
+                    self.is_provisional, cursor = cursor == state.get("cursor"), state.get("cursor")
                     if records:  # an empty batch would mean that the poll has ended
                         yield records, {**state, **seen.fields()}
+                self.is_provisional = False
                 position = {**state, **seen.fields()}
                 yield [], position
                 while self._clock.monotonic_ms() < due_ms:
@@ -181,10 +187,16 @@ class HttpSource:
         # Earlier releases stored the first page's validators, but neither `fetched_ms` nor digests of pages.
         is_written = bool(previous) and "fetched_ms" not in state and previous == validators
         count = 0
-        for page, items in self._linked_pages(self._client.target, response, self._client.target):
+        counts: Counter[str] = Counter()
+        for page, items, _ in self._linked_pages(self._client.target, self._page(response)):
             count += 1
             if not self._ids and _validators(page):
-                is_written = not seen.add(digest(page.target.encode() + page.body)) or is_written
+                # Links may hold a fresh token at each poll. Earlier releases included the target in a digest.
+                is_written |= digest(page.target.encode() + page.body) in seen
+                tagged = [page.headers["etag"].encode() + b"\n".join(items)] if "etag" in page.headers else []
+                for key in map(digest, [page.body, *tagged]):
+                    counts[key] += 1
+                    is_written |= not seen.add(digest(f"{key} {counts[key]}".encode()))
             yield [] if is_written and not self._ids else self._records(items, seen)
             is_written = False
         seen.prune(keep_unlisted=bool(self._ids))
@@ -193,24 +205,28 @@ class HttpSource:
         if count == 1 and validators and _is_reliable(response):
             state.update(validators, fetched_ms=self._clock.wall_ms())
 
-    def _linked_pages(self, first: str, response: Response, target: str) -> Iterator[_Page]:
-        """Yield the response to `target` and the pages that follow it, in a list that begins at `first`.
+    def _linked_pages(self, first: str, page: _Page) -> Iterator[_Page]:
+        """Yield the page at `first` and those that follow it.
 
         A later page may link to itself, because it is the last one or because the server keeps the position
         (a scroll). It is requested again for as long as it has other items.
         """
-        requested, empty_pages = {first, target}, 0
+        target, requested, empty_pages = first, {first}, 0
         listed: set[str] = set()  # the items of the current target
+        first_link, first_items = None, page.items
         while True:
-            items, content = self._items_in(response)
+            response, items, content = page
             if listed and listed.issuperset(map(self._identity, items)):
                 return
             if listed and not self._ids:
                 self._warn("stopped paging at a changing page that links to itself; set id= to follow it")
                 return
-            yield _Page(response, items)
+            if first_link and items == first_items and self._next_target(response, content) == first_link:
+                return  # this is the first page under another URL
+            yield page
             empty_pages = 0 if items else empty_pages + 1
             link = self._next_target(response, content)
+            first_link = first_link or link
             is_repeated = link == target != first and bool(items)
             if link is None or (link in requested and not is_repeated):
                 return
@@ -222,7 +238,7 @@ class HttpSource:
             else:
                 listed.clear()
             requested.add(target := link)
-            response = self._get(target, {})
+            page = self._page(self._get(target, {}))
 
     def _next_target(self, response: Response, content: msgspec.Raw | None) -> str | None:
         """Return the target of the next page, or `None` if there is none."""
@@ -239,61 +255,86 @@ class HttpSource:
     def _poll_by_cursor(self, state: dict[str, Any], seen: SeenItems) -> Iterator[list[Record]]:
         """Yield the new records of each page after the cursor, keeping `state` and `seen` up to date."""
         requested: set[str] = set()
-        empty_pages = 0
+        fetched: dict[str, _Page] = {}
+        empty_pages = largest = 0
         while (
-            target := self._cursor_target(state)
+            target := self._cursor_target(cursor := state.get("cursor", {}))
         ) not in requested and empty_pages < EMPTY_CURSOR_PAGES_MAX:
             requested.add(target)
-            response = self._get(target, {})
-            items, content = self._items_in(response)
+            _, items, content = first = fetched.pop(target, None) or self._page(self._get(target, {}))
             if content is None:
                 return
             empty_pages = 0 if items else empty_pages + 1
-            values = {name: _continuation(content, path) for name, path in self._cursor.items()}
-            found = {name: value for name, value in values.items() if value is not None}
-            cursor = {**state.get("cursor", {}), **found}
-            for page in self._skipped_pages(_Page(response, items), self._cursor_target({"cursor": cursor})):
-                yield self._new_records(items, seen, target)  # the cursor moves only after the last page
-                items, target = page.items, page.response.target
-            if found:
+            cursor = self._cursor_after(first, cursor)
+            is_stuck = _is_same(target, self._cursor_target(cursor))
+            counts: Counter[bytes] = Counter()
+            for page in self._skipped_pages(
+                first, None if is_stuck else self._cursor_target(cursor), fetched
+            ):
+                yield self._new_records(items, seen, target, counts)  # the cursor moves after the last page
+                items, cursor = page.items, self._cursor_after(page, cursor) if is_stuck else cursor
+            if cursor:
                 state["cursor"] = cursor
-            elif items and "cursor" not in state:
+            elif items:
                 paths = ", ".join(map(repr, self._cursor.values()))
                 self._warn(f"the cursor cannot advance, because {summary(content)} has no value at {paths}")
+            is_full = items is first.items and len(items) >= largest > 1
+            if is_stuck and is_full and any(map(LIST_INDEX.search, self._cursor.values())):
+                self._warn("the cursor cannot advance past a page that seems full, so items may be missing")
+            largest = max(largest, len(first.items))
             # The last page often has no new cursor, so the next poll fetches its items again.
-            records = self._new_records(items, seen, target)
+            records = self._new_records(items, seen, target, counts)
             seen.prune(keep_unlisted=bool(self._ids))
             yield records
 
-    def _new_records(self, items: list[msgspec.Raw], seen: SeenItems, target: str) -> list[Record]:
-        return self._records(items if self._ids else _unseen(items, seen, target), seen)
+    def _cursor_after(self, page: _Page, cursor: dict[str, Any]) -> dict[str, Any]:
+        """Return the cursor that a page has, or else `cursor`. An empty list does not remove a value."""
+        found = {
+            name: value for name, value in cursor.items() if LIST_INDEX.search(self._cursor.get(name, ""))
+        }
+        for name, path in self._cursor.items():
+            if page.content is not None and (value := _continuation(page.content, path)) is not None:
+                found[name] = value
+        return {name: found[name] for name in {**cursor, **found} if name in found} or cursor
 
-    def _skipped_pages(self, page: _Page, next_target: str) -> Iterator[_Page]:
-        """Yield the pages that a page links to, if the cursor skips them, as when the newest items come first."""
-        if self._cursor_follows_links or not page.items:
-            return
+    def _new_records(
+        self, items: list[msgspec.Raw], seen: SeenItems, target: str, counts: Counter[bytes]
+    ) -> list[Record]:
+        return self._records(items if self._ids else _unseen(items, seen, target, counts), seen)
+
+    def _skipped_pages(
+        self, page: _Page, next_target: str | None, fetched: dict[str, _Page]
+    ) -> Iterator[_Page]:
+        """Yield the pages that a page links to, up to the first new item that the next cursor also leads to.
+
+        `next_target` is None if the cursor has not moved. If its page is requested, it is added to `fetched`.
+        """
+        ahead: set[str] = set()
+        if next_target is not None:
+            with suppress(ConnectorError):  # an invalid link is reported below
+                link = self._next_target(page.response, None)
+                if link is None or not page.items or _is_same(link, next_target):
+                    return
+            fetched[next_target] = following = self._page(self._get(next_target, {}))
+            ahead = set(map(self._identity, following.items)) - set(map(self._identity, page.items))
+        pages = self._linked_pages(page.response.target, page)
         try:
-            link = self._next_target(page.response, None)
-            if link in (None, next_target, page.response.target):
-                return
-            linked = self._get(str(link), {})
+            second = list(islice(pages, 1, 2))
         except ConnectorError as error:
             self._warn(f"only the cursor is followed, not the Link header, so items may be missing: {error}")
             return
-        others = set(map(self._identity, self._items_in(linked)[0])) - set(map(self._identity, page.items))
-        if others and not others.isdisjoint(
-            map(self._identity, self._items_in(self._get(next_target, {}))[0])
-        ):
-            self._cursor_follows_links = True
-        else:
-            yield from self._linked_pages(page.response.target, linked, str(link))
+        for linked in chain(second, pages):
+            items = list(takewhile(lambda item: self._identity(item) not in ahead, linked.items))
+            yield linked._replace(items=items)
+            if len(items) < len(linked.items):
+                return
 
-    def _cursor_target(self, state: Mapping[str, Any]) -> str:
-        """Return the configured request target with the stored cursor, if any, applied."""
+    def _cursor_target(self, values: Mapping[str, Any]) -> str:
+        """Return the configured request target with a cursor's values applied."""
         path, _, query = self._client.target.partition("?")
-        values = state.get("cursor", {})
-        replaced = {*values, *map(quote, values)}
-        parameters = [part for part in query.split("&") if part and part.partition("=")[0] not in replaced]
+        names = {part: part.partition("=")[0] for part in query.split("&")}
+        replaced = {part for part, name in names.items() if name in values or unquote_plus(name) in values}
+        parameters = [part for part in query.split("&") if part and part not in replaced]
         parameters += [f"{quote(name)}={quote(str(value), safe='')}" for name, value in values.items()]
         return path + ("?" if parameters else "") + "&".join(parameters)
 
@@ -307,10 +348,10 @@ class HttpSource:
             raise AwayError(f"{self._client.origin} responded with 202: the result is not ready yet")
         raise self._client.failure(response)
 
-    def _items_in(self, response: Response) -> tuple[list[msgspec.Raw], msgspec.Raw | None]:
-        """Return a response's items and its whole JSON content, which is `None` if it has no body."""
+    def _page(self, response: Response) -> _Page:
+        """Find a response's items and its whole JSON content, which is `None` if it has no body."""
         if response.status in NO_CONTENT:
-            return [], None
+            return _Page(response, [], None)
         try:
             content = _json_body(response)
         except (msgspec.DecodeError, UnicodeError, RecursionError):
@@ -320,7 +361,8 @@ class HttpSource:
         if found is None:
             raise AwayError(f"{self._client.origin}: there is no {self._items!r} in {summary(content)}")
         text = bytes(found)
-        return [] if text == b"null" else elements_of(text) if text.startswith(b"[") else [found], content
+        items = [] if text == b"null" else elements_of(text) if text.startswith(b"[") else [found]
+        return _Page(response, items, content)
 
     def _records(self, items: list[msgspec.Raw], seen: SeenItems) -> list[Record]:
         """Return records for the items. With `id`, skip those in `seen` and add the others to it."""
@@ -353,9 +395,16 @@ def _continuation(content: msgspec.Raw, path: str) -> Any:
     return None if found is None or bytes(found) in (b"false", b'""', b"[]", b"{}") else scalar(found)
 
 
-def _unseen(items: list[msgspec.Raw], seen: SeenItems, target: str) -> list[msgspec.Raw]:
-    """Return the items that the page at `target` has not listed before. Equal items count separately."""
-    counts: Counter[bytes] = Counter()
+def _is_same(target: str, other: str) -> bool:
+    """Return whether two targets differ at most in the order and the escaping of their parameters."""
+    first, second = (sorted(map(unquote_plus, re.split("[?&]", each))) for each in (target, other))
+    return first == second
+
+
+def _unseen(
+    items: list[msgspec.Raw], seen: SeenItems, target: str, counts: Counter[bytes]
+) -> list[msgspec.Raw]:
+    """Return the items that the pages from `target` have not listed before. Equal items count separately."""
     unseen = []
     for item in items:
         counts[bytes(item)] += 1

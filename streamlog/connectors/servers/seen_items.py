@@ -34,6 +34,9 @@ class SeenItems:
         self._all = {digest for digests in self._fields.values() for digest in digests}
         self._listed: set[str] = set()  # since the last call to `prune`
 
+    def __contains__(self, item: str) -> bool:
+        return item in self._all
+
     def add(self, item: str) -> bool:
         """Record that the server lists an item, and return whether it is new."""
         self._listed.add(item)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import json
+import random
 from hashlib import blake2b
 from typing import Any
 from urllib.parse import parse_qsl
@@ -97,7 +98,7 @@ def test_follows_next_links(cluster) -> None:
     with serving(answer) as server:
         assert rounds(cluster, f"{server.url}/items") == [b"1", b"2", b"3", b"4"]
         server.answer = answering({"items": [5], "next": "?page=1"})  # links to itself
-        assert rounds(cluster, server.url, items="items", next_page="next")[4:] == [b"5", b"5"]
+        assert rounds(cluster, server.url, items="items", next_page="next")[4:] == [b"5"]
 
 
 def test_cursor_resumes_after_a_restart(cluster) -> None:
@@ -421,3 +422,121 @@ def test_false_or_empty_cursor_is_not_sent(cluster, end: object) -> None:
     pages = {"/": {"items": [1], "next": "a"}, "/?after=a": {"items": [2], "next": end}}
     with serving(lambda request: answering(pages[request.target])(request)) as server:
         assert rounds(cluster, server.url, 2, items="items", cursor={"after": "next"}) == [b"1", b"2"]
+
+
+def query_of(request: Request) -> dict[str, str]:
+    return dict(parse_qsl(request.target.partition("?")[2]))
+
+
+def by_time(
+    times: list[int], *, is_inclusive: bool, is_newest_first: bool = False, links: bool = True
+) -> Any:
+    """Serve the items from a time, three to a page."""
+
+    def answer(request: Request) -> Answer:
+        since, start = (int(query_of(request).get(name, 0)) for name in ("since", "start"))
+        rows = [{"id": number, "at": at} for number, at in enumerate(times) if at + is_inclusive > since]
+        rest = rows[:: -1 if is_newest_first else 1][start:]
+        link = f'</?since={since}&start={start + 3}>; rel="next"' if links and rest[3:] else ""
+        return answering(rest[:3], link=link)(request)
+
+    return answer
+
+
+@pytest.mark.parametrize("is_newest_first", [True, False])
+@pytest.mark.parametrize(("is_inclusive", "id"), [(True, "id"), (False, "id"), (False, None)])
+def test_tied_cursor_values_lose_no_linked_items(id, is_inclusive: bool, is_newest_first: bool) -> None:
+    generator, times, position = random.Random(0), [], None
+    with serving(by_time(times, is_inclusive=is_inclusive, is_newest_first=is_newest_first)) as server:
+        source = connectors.http(server.url, id=id, cursor={"since": "0.at" if is_newest_first else "-1.at"})
+        for poll in range(1, 20):
+            known, span = len(times), generator.choice([1, 4, 20])
+            times += sorted(poll * 20 + generator.randrange(span) for _ in range(generator.randrange(20)))
+            items, position = polled(source, position)
+            assert sorted(item["id"] for item in items) == list(range(known, len(times)))
+            assert position["cursor"] == {"since": times[-1]}
+    assert len(server.requests) < 2 * len(times)
+
+
+@pytest.mark.parametrize(("times", "count"), [([1, 2, 3, 3, 3, 4], 5), ([1, 2, 3, 4, 4], 5)])
+def test_cursor_that_is_stuck_on_a_full_page_is_reported(caplog, times: list[int], count: int) -> None:
+    with serving(by_time(times, is_inclusive=True, links=False)) as server:
+        assert len(polled(connectors.http(server.url, id="id", cursor={"since": "-1.at"}), None)[0]) == count
+    assert ("cannot advance past a page" in caplog.text) == (count < len(times))
+
+
+@pytest.mark.parametrize(
+    ("stored", "content", "expected"),
+    [
+        ({"page": "p"}, {"page": None, "sync": "s"}, {"sync": "s"}),
+        ({"page": "p", "sync": "s"}, {"sync": "s"}, {"sync": "s"}),
+        ({"page": "p", "since": 7}, {}, {"since": 7}),
+        ({"sync": "s"}, {}, {"sync": "s"}),
+    ],
+)
+def test_finished_cursor_parameter_is_no_longer_sent(stored, content, expected) -> None:
+    with serving(answering({"rows": [], **content})) as server:
+        cursor = {"page": "page", "sync": "sync", "since": "rows.-1.at"}
+        _, position = polled(connectors.http(server.url, items="rows", cursor=cursor), {"cursor": stored})
+    assert position["cursor"] == expected and query_of(server.requests[-1]).keys() == expected.keys()
+
+
+def test_cursor_on_the_last_linked_page_is_used() -> None:
+    pages = {
+        "/": answering({"rows": []}, link="</2>; rel=next"),
+        "/2": answering({"rows": [1], "sync": "a"}),
+        "/?sync=a": answering({"rows": [2], "sync": "a"}),
+    }
+    with serving(lambda request: pages[request.target](request)) as server:
+        assert polled(connectors.http(server.url, items="rows", cursor={"sync": "sync"}), None)[0] == [1, 2]
+
+
+@pytest.mark.parametrize("name", ["p[a b]", "p%5ba%20b%5d", "%70%5Ba+b%5D"])
+def test_cursor_replaces_a_parameter_in_any_spelling(name: str) -> None:
+    with serving(answering([])) as server:
+        polled(connectors.http(f"{server.url}/?{name}=0", cursor={"p[a b]": "-1"}), {"cursor": {"p[a b]": 1}})
+    assert [request.target for request in server.requests] == ["/?p%5Ba%20b%5D=1"]
+
+
+@pytest.mark.parametrize("options", [{}, {"id": "id"}, {"cursor": {"since": "0.id"}}])
+def test_failing_later_page_ends_at_the_retry_timeout(cluster, options: dict[str, Any]) -> None:
+    def answer(request: Request) -> Answer:
+        if request.target == "/3":
+            return 500, {}, b""
+        link = {"/": "</2>; rel=next", "/2": "</3>; rel=next"}.get(request.target, "")
+        return answering([{"id": len(server.requests)}], link=link)(request)
+
+    with serving(answer) as server, connectors.Worker(cluster) as worker:
+        source = connectors.http(server.url, **options)
+        worker.source("s", source, to="t", errors_retry_timeout=50, errors_retry_delay_max_ms=10)
+        waiting.until(lambda: worker.status()[0].state == "FAILED")
+        assert "500" in worker.status()[0].error
+
+
+@pytest.mark.parametrize("next_page", [None, "next"])
+def test_fresh_tokens_do_not_make_a_page_new(next_page: str | None) -> None:
+    def answer(request: Request) -> Answer:
+        link = "" if query_of(request) else f"/?token={len(server.requests)}"
+        content = {"rows": [1], "next": link if next_page else None}
+        return answering(content, etag='W/"a"', link=link and f"<{link}>; rel=next")(request)
+
+    with serving(answer) as server:
+        source = connectors.http(server.url, items="rows", next_page=next_page)
+        items, position = polled(source, None)
+        assert items == [1, 1] and polled(source, position)[0] == []
+
+
+def test_stored_page_digests_with_targets_resume() -> None:
+    with serving(paged([1, 2, 3], 2)) as server:
+        source, position = connectors.http(server.url), {"seen": [seen_items.digest(b"/[1, 2]")]}
+        items, position = polled(source, position)
+        assert items == [3] and polled(source, position)[0] == []
+
+
+def test_first_page_under_another_url_is_not_written_again() -> None:
+    def answer(request: Request) -> Answer:
+        page = int(query_of(request).get("page", 1))
+        return answering([page], link=f"</?page={3 - page}>; rel=next")(request)
+
+    with serving(answer) as server:
+        assert polled(connectors.http(server.url), None)[0] == [1, 2]
