@@ -48,6 +48,7 @@ from streamlog.connectors.files.file_names import (
     has_rotation_suffix,
     is_named_after,
     names_before_rotation,
+    series_of,
     shape_of,
     stem_of,
     stems_in,
@@ -465,7 +466,8 @@ class Logs:
 
 def _is_rotation_of(path: str, log: Log) -> bool:
     name = os.path.basename(log["name"]).removesuffix(".tmp")
-    return name in names_before_rotation(os.path.basename(path))
+    other = os.path.basename(path)
+    return name in names_before_rotation(other) or (other.startswith(name) and bool(series_of(other, name)))
 
 
 def _describe_head(content: bytes) -> dict[str, Any]:

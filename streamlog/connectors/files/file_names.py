@@ -17,7 +17,7 @@ _NUMBERS: Final = re.compile(r"(?<![0-9a-f])[0-9a-f]+(?![0-9a-f])(?<=[0-9a-f]{4}
 _BOUNDARY: Final = re.compile(r"[\W_]")
 _SUFFIX: Final = re.compile(r"(?=[._-]\d[\d._T-]*$)")
 _INFIX: Final = re.compile(r"(?=(?:\.\d+|[._-]\d{4}-?\d\d[\d._T-]*)(\.[A-Za-z]\w*)$)")
-_NUMBERED: Final = re.compile(r"(?=[_-]\d[\d._T-]*(\.[A-Za-z]\w*)$)")
+_COUNTER: Final = re.compile(r"\d+(?:[._T-]\d+)*")
 
 
 def names_before_rotation(name: str) -> list[str]:
@@ -33,10 +33,16 @@ def names_before_rotation(name: str) -> list[str]:
     ]
 
 
-def names_before_numbering(name: str) -> list[str]:
-    """Return app.log for names such as app-2.log, which rotation and separate workers both use."""
-    plain = _uncompressed(name)
-    return [plain[: found.start()] + found[1] for found in _NUMBERED.finditer(plain)]
+def series_of(path: str, original: str) -> str | None:
+    """Return a path with the numbers masked that it adds to the name of `original`, or None if it adds none.
+
+    For app.log, both old/app.log.1.bak and old/app.log.2.bak.gz give old/app.log.#.bak.
+    """
+    directory, name = os.path.split(_uncompressed(path))
+    base = os.path.basename(original)
+    start = base if name.startswith(base) else stem_of(base)
+    rest, count = _COUNTER.subn("#", name[len(start) :])
+    return os.path.join(directory, start + rest) if count and start in stems_in(name) else None
 
 
 def _uncompressed(name: str) -> str:

@@ -164,7 +164,7 @@ class FileSource:
         self._clock = SystemClock()
         self._reports = Reports()
         self._logs = Logs({}, self._reports)
-        self._rotated_files = RotatedFiles()
+        self._rotated_files = RotatedFiles(self._reports)
         self._files: dict[str, ListedFile] = {}
         """The files of the latest scan by path, in reading order."""
         self._done: dict[str, ListedFile] = {}

@@ -5,7 +5,8 @@ With the paths `logs/*.log`, three kinds of file are added to a scan:
 * The file in which a log was last found.
 * A file with a rotated name, such as app.log.2.gz, that was written after the source's first scan.
   A whole log can come and go while the source is stopped, even at a new path. It is expected in the log's
-  directory, directly below it, or where an earlier log was found.
+  directory, directly below it, or where an earlier log was found. Any name counts that differs from that of an
+  earlier log only in its numbers.
 * A file that holds a missing log, under any name. This search includes the parent directory and its children.
 
 `file_identity.py` then treats these files like any others.
@@ -14,7 +15,8 @@ With the paths `logs/*.log`, three kinds of file are added to a scan:
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Container, Iterable, Iterator, Mapping
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
@@ -23,11 +25,12 @@ from streamlog.connectors.files.file_identity import Log, Logs, holds, last_mark
 from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing
 from streamlog.connectors.files.file_names import (
     COMPRESSED,
-    names_before_numbering,
     names_before_rotation,
+    series_of,
     stem_of,
     stems_in,
 )
+from streamlog.connectors.files.file_reports import Reports
 from streamlog.errors import StreamlogError
 
 TICK_NS: Final = 2 * 10**9
@@ -47,14 +50,24 @@ class _Directory(NamedTuple):
     subdirectories: list[str]
     rotated: dict[str, list[str]]
     """The files with rotated names, by the name that they would have had before."""
-    numbered: dict[str, list[str]]
-    """The same for names such as app-2.log."""
+    named: dict[str, list[str]]
+    """The files with numbers in their names, by the stems that they may be named after."""
+
+
+class _Area(NamedTuple):
+    """The files in a directory and directly below it."""
+
+    names: Counter[str]
+    strays: dict[str, list[str]]
+    """The files with numbers in their names that do not belong to a log in their own directory, by stem."""
 
 
 class RotatedFiles:
     """The search for one source. It lists a directory again only if that has changed."""
 
-    def __init__(self) -> None:
+    def __init__(self, reports: Reports) -> None:
+        self._reports = reports
+        self._areas: dict[str, _Area] = {}
         self._directories: dict[str, _Directory] = {}
         self._previous: dict[str, _Directory] = {}
         self._unrelated: set[ListedFile] = set()
@@ -72,6 +85,7 @@ class RotatedFiles:
             now_ms: The current time.
         """
         self._previous, self._directories, self._now_ns = self._directories, {}, now_ms * 10**6
+        self._areas = {}
         by_name: dict[str, list[str]] = {file.path: [] for file in listing.files}
         by_name |= {path: [] for path in self._vacated_paths(listing)}
         for number, log in logs.by_number.items():
@@ -97,12 +111,19 @@ class RotatedFiles:
             logs.position.changed.add(STARTED_FIELD)
         for file in listing.files:
             origins[file.path] = file.path, sinces[file.path]
-        missing = logs.missing()
+        missing, started = logs.missing(), logs.position[STARTED_FIELD]
         for name, files in candidates.items():
             numbers = by_name[name]
             was_rotated = len(numbers) != 1 or any(n in missing or logs[n]["path"] != name for n in numbers)
+            began = min([started, *(logs[n]["written"][0] + 1 for n in numbers if "written" in logs[n])])
             for file in files:
-                if self._is_rotated(file, logs, numbers, sinces[name], was_rotated):
+                place = os.path.dirname(
+                    file.path
+                )  # `since` reflects only the log's directory and its children
+                is_near = os.path.dirname(name) in (place, os.path.dirname(place))
+                if self._is_rotated(
+                    file, logs, numbers, max(sinces[name], 0 if is_near else began), was_rotated
+                ):
                     add(file, name, sinces[name])
         for file, number in self._of_missing_logs(listing, logs, by_name):
             name = logs[number]["name"]
@@ -111,8 +132,14 @@ class RotatedFiles:
             add(file, name, sinces[name])
         moves = {(log["name"], log["path"]) for log in logs.by_number.values() if log["name"] != log["path"]}
         moves |= {(origins[path][0], path) for path in found}
-        for name, file in self._numbered(listing, {move for move in moves if move[0] in by_name}):
-            if file.modified_ns >= max(sinces[name], logs.position[STARTED_FIELD]):
+        moved = {name for name, _ in moves}
+        inodes = {file.inode for file in (*listing.files, *found.values())}  # a path has several spellings
+        for name in (file.path for file in listing.files if done.get(file.path) != file):
+            if name not in moved and not any(last_mark(logs[n]).position for n in by_name[name]):
+                for file in self._of_unread_log(name, listing, max(sinces[name], started), inodes):
+                    add(file, name, sinces[name])
+        for name, file in self._in_series(listing, {move for move in moves if move[0] in by_name}, found):
+            if file.modified_ns >= max(sinces[name], started):
                 add(file, name, sinces[name])
         logs.end_scan(origins)
         return list(found.values())
@@ -157,18 +184,60 @@ class RotatedFiles:
                         found.setdefault(names[base], []).extend(filter(None, map(listing.other_file, paths)))
         return found
 
-    def _numbered(self, listing: Listing, moves: set[tuple[str, str]]) -> Iterator[tuple[str, ListedFile]]:
-        """Yield each path from which a log has moved to a name like app-1.log, with the other such files."""
-        series = {
-            (name, os.path.dirname(path))
-            for name, path in moves
-            if os.path.basename(name) in names_before_numbering(os.path.basename(path))
-            and os.path.basename(name) not in names_before_rotation(os.path.basename(path))
-        }
-        for name, directory in sorted(series):
-            for path in self._list(directory).numbered.get(os.path.basename(name), ()):
-                if file := listing.other_file(path):
-                    yield name, file
+    def _in_series(
+        self, listing: Listing, moves: set[tuple[str, str]], found: Container[str]
+    ) -> Iterator[tuple[str, ListedFile]]:
+        """Yield each path from which a log has moved, with the files that are numbered like its destination."""
+        for name, series in sorted({(name, series_of(path, name) or "") for name, path in moves}):
+            place = os.path.dirname(series)
+            if series and (
+                place == os.path.dirname(name) or os.path.basename(name) not in self._list(place).inodes
+            ):
+                for path in self._list(place).named.get(stem_of(name), ()):
+                    if (
+                        path not in found
+                        and series_of(path, name) == series
+                        and (file := listing.other_file(path))
+                    ):
+                        yield name, file
+
+    def _of_unread_log(
+        self, name: str, listing: Listing, since: int, inodes: set[int]
+    ) -> Iterator[ListedFile]:
+        """Yield the rotated files of a path that has no content to search for, and warn about doubtful ones."""
+        home, base = os.path.split(name)
+        stem, extension = os.path.splitext(base)
+        areas = self._area(home), self._area(_parent(home))
+        own_count = (base in self._list(home).inodes) * (
+            1 if os.path.islink(home) else 2
+        )  # once in each area
+        has_rival = sum(area.names[base] for area in areas) > own_count
+        for path in sorted({path for area in areas for path in area.strays.get(stem, ())}):
+            place, other = os.path.split(path)
+            is_own = place == home or base not in self._list(place).inodes
+            file = (
+                listing.other_file(path) if is_own and series_of(path, name) and extension in other else None
+            )
+            if file is None or file.modified_ns < since or file.inode in inodes:
+                continue
+            if not has_rival and base in names_before_rotation(other):
+                yield file
+            else:
+                self._reports.warn(path, f"may be a rotated file of {name}; add it to the paths to read it")
+
+    def _area(self, top: str) -> _Area:
+        if top not in self._areas:
+            area = self._areas[top] = _Area(Counter(), {})
+            for directory in map(self._list, [top, *self._list(top).subdirectories]):
+                area.names.update(directory.inodes.keys())
+                owned = {
+                    path
+                    for base in directory.rotated.keys() & directory.inodes
+                    for path in directory.rotated[base]
+                }
+                for stem, paths in directory.named.items():
+                    area.strays.setdefault(stem, []).extend(path for path in paths if path not in owned)
+        return self._areas[top]
 
     def _is_rotated(
         self, file: ListedFile, logs: Logs, numbers: list[str], since: int, was_rotated: bool
@@ -202,7 +271,7 @@ class RotatedFiles:
             elif not _is_finished(file, log) or self._now_ns // 10**6 - log["finished"][2] < FOLLOW_MS:
                 yield file, number
         for home, numbers in by_home.items():
-            parent = os.path.normpath(os.path.join(home, os.pardir))
+            parent = _parent(home)
             siblings = (path for path in self._list(parent).subdirectories if not _is_same(path, home))
             for path in [home, *self._list(home).subdirectories, parent, *siblings]:
                 missing = logs.missing().intersection(numbers)
@@ -255,13 +324,17 @@ def _read(path: str, modified_ns: int | None) -> _Directory:
                 directory.inodes[entry.name] = entry.inode()
                 for name in names_before_rotation(entry.name):
                     directory.rotated.setdefault(name, []).append(os.path.join(path, entry.name))
-                for name in names_before_numbering(entry.name):
-                    directory.numbered.setdefault(name, []).append(os.path.join(path, entry.name))
+                for name in stems_in(entry.name) if any(map(str.isdecimal, entry.name)) else ():
+                    directory.named.setdefault(name, []).append(os.path.join(path, entry.name))
     return directory
 
 
 def _is_finished(file: ListedFile, log: Log) -> bool:
     return bool(log["path"] == file.path and log.get("finished", [])[:2] == [file.modified_ns, file.size])
+
+
+def _parent(path: str) -> str:
+    return os.path.normpath(os.path.join(path, os.pardir))
 
 
 def _is_same(path: str, other: str) -> bool:

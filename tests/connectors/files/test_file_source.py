@@ -365,7 +365,7 @@ def test_rotated_file_is_finished_outside_the_pattern(logs: Path, copy, caplog, 
         shutil.copyfile(log, target)
         os.truncate(log, 0)
     append(log, text(60, 120))
-    if not count and method != "rename" and name not in ("app.log.1", "old/app.log.1"):
+    if not count and method != "rename" and not name.endswith("app.log.1"):
         assert copy("*.log") == lines(60, 120)  # neither content nor name leads to the file
         return
     assert sorted(copy("*.log")) == lines(count, 120)
@@ -499,14 +499,41 @@ def test_new_log_is_rotated_while_the_source_is_stopped(logs: Path, copy, patter
     assert copy(pattern) == []
 
 
-@pytest.mark.parametrize("name", ["app-%d.log", "app_00%d.log", "app-01-05-2026-%d.log"])
+@pytest.mark.parametrize(
+    ("name", "other", "is_read"),
+    [
+        ("../old/app.log.%d", "../old/web.log.1", True),
+        ("../app.log-2026010%d", "../app.log.pos", True),
+        ("../old/app.log.%d", "../shop/app.log", False),
+        ("app.log.%d.old", "app_1.json", False),
+    ],
+)
+def test_rotated_files_of_an_empty_log_are_read_or_reported(logs: Path, copy, caplog, name, other, is_read):
+    for path in (logs / "app.log", logs / other, logs / (name % 3)):
+        path.parent.mkdir(exist_ok=True)
+        append(path, b"" if path.name == "app.log" else b"unrelated or from before the first run\n")
+    mark_as_oldest(logs / (name % 3))
+    mark_as_growing(logs / other)
+    assert copy("*.log") == []
+    for number, path in enumerate([name % 2, name % 1, "app.log"]):
+        append(logs / path, text(number, number + 1))
+        os.utime(logs / path, (4e9 + number,) * 2)
+    assert copy("*.log") == lines(0 if is_read else 2, 3)
+    assert copy("*.log") == []
+    assert len(caplog.messages) == caplog.text.count("may be a rotated file of") == (0 if is_read else 2)
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["app-%d.log", "app_00%d.log", "app-01-05-2026-%d.log", "app.log.%d.old", "app.log-w%d", "../app.log.%d"],
+)
 def test_numbered_names_count_once_a_log_has_moved_to_one(logs: Path, copy, name: str) -> None:
     for path, content in (("app.log", b"a\n"), (name % 0, b"from before the first run\n")):
         append(logs / path, content)
         mark_as_oldest(logs / path)
     assert copy("app.log") == [b"a"]
     (logs / "app.log").rename(logs / (name % 1))
-    for path, content in ((name % 2, b"b\n"), ("app.log", b"c\n")):
+    for path, content in ((name % 2, b"b\n"), ("app.log", b"c\n"), (name % 2 + ".sum", b"d\n")):
         append(logs / path, content)
         os.utime(logs / path, (4e9 + content[0],) * 2)
     assert copy("app.log") == [b"b", b"c"]
@@ -530,3 +557,15 @@ def test_last_line_of_a_rotated_file_is_read_or_reported(logs: Path, copy, monke
     if not is_deleted:
         append(logs / "a.log.1", b"e\n")
         assert copy("*.log") == [b"e"] and "that line is split" in caplog.text
+
+
+def test_olddir_in_relative_paths_is_read_once(cluster, logs: Path, monkeypatch, caplog) -> None:
+    monkeypatch.chdir(logs.parent)
+    os.mkdir("old")
+    for path, content in [("logs/app.log", b""), ("old/app.log.1", b"a\n"), ("logs/app.log", b"b\n")]:
+        append(Path(path), content)
+        mark_as_growing(Path(path))
+        with connectors.Worker(cluster) as worker:
+            worker.source("logs", connectors.files(["logs/*.log", "old/*"]), to="lines")
+            worker.run(stop_at_end=True)
+    assert values(cluster, "lines") == [b"a", b"b"] and "rotated" not in caplog.text

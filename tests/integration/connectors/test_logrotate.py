@@ -31,6 +31,7 @@ MODES = [
     "create, dateext",
     "create, dateext, compress, extension .log",
     "create, addextension .log",
+    "create, addextension .old",
     "create, olddir old",
     "create, olddir old, compress",
     "create, olddir ../archive, compress, delaycompress",
@@ -43,6 +44,8 @@ MODES = [
     "copytruncate, compress, delaycompress",
     "copytruncate, dateext, olddir old",
     "copytruncate, compress, olddir old",
+    "copytruncate, olddir ../archive",
+    "copytruncate, compress, addextension .old",
 ]
 
 
