@@ -227,6 +227,7 @@ class Target:
     def _prepare_columns(self, database: Database, widened: Mapping[str, Any]) -> None:
         sa, table = database.sa, self.table
         for column in table.columns:
+            column.nullable |= column.name == self._rowid  # or SQLAlchemy warns of an insert that omits it
             column.type = _encoded_type(sa, column.type)
             if isinstance(column.type, sa.JSON):
                 column.type.none_as_null = True  # store a missing field as SQL NULL, not JSON null
