@@ -18,14 +18,16 @@ import warnings
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from itertools import islice
 from typing import Any, Final
 
 from streamlog import errors
 from streamlog.backends import connecting
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.rows_arrow import ColumnType
 from streamlog.sql.functions.timestamps import EPOCH
-from streamlog.sql.functions.types import NUMBERS, TEMPORAL
+from streamlog.sql.functions.types import DIGITS_MAX, NUMBERS, TEMPORAL, UNKNOWN, type_of_decimal
 from streamlog.sql.lexer import words_of
 
 apilevel: Final = "2.0"
@@ -139,6 +141,19 @@ def _translated() -> Iterator[None]:
         ) from error
 
 
+def _described(name: str, type: ColumnType, values: Iterable[Any]) -> tuple[Any, ...]:
+    """Describe a column. polars needs decimals of at most 38 digits, and takes a bare STRUCT for a string."""
+    precision, scale = type.precision, type.scale
+    if type.name == "DECIMAL" and (precision is None or precision > DIGITS_MAX):
+        found = [Decimal(value) for value in values if isinstance(value, (int, Decimal))]
+        types = [type_of_decimal(value) for value in found if value.is_finite()]
+        whole = max([(own.precision or 0) - (own.scale or 0) for own in types], default=0)
+        if scale is None or whole + scale > DIGITS_MAX:
+            scale = max([own.scale or 0 for own in types], default=0)
+        precision = max(DIGITS_MAX, whole + scale)
+    return name, str(type) if type.name == "STRUCT" else type.name, None, None, precision, scale, None
+
+
 class Connection:
     """A connection to a cluster, created by `connect`. As a context manager, it closes itself."""
 
@@ -192,8 +207,8 @@ class Cursor:
 
     Attributes:
         connection: The connection that created the cursor.
-        description: For each result column, its name, SQL type name, two Nones, the precision and scale of a
-            DECIMAL, and None. It is None if the last statement had no result.
+        description: For each result column, its name, SQL type name (with the fields of a STRUCT), two Nones, the
+            precision and scale of a DECIMAL, and None. It is None if the last statement had no result.
         rowcount: The number of rows in the result, or -1 if there is none.
         arraysize: The default size for `fetchmany`.
     """
@@ -244,10 +259,8 @@ class Cursor:
             self.connection._has_changes = True
         if rows.columns:
             self.description = tuple(
-                (name, "ANY", None, None, None, None, None)
-                if type is None
-                else (name, type.name, None, None, type.precision, type.scale, None)
-                for name, type in zip(rows.columns, rows.types, strict=True)
+                _described(name, type or UNKNOWN, (row[number] for row in rows))
+                for number, (name, type) in enumerate(zip(rows.columns, rows.types, strict=True))
             )
             self.rowcount, self._rows = len(rows), map(tuple, rows)
         for warning in rows.warnings:

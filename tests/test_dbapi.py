@@ -86,3 +86,11 @@ def test_connection_closes_only_the_cluster_that_it_opened(tmp_path):
         assert list(cluster.sql("SELECT n FROM t")) == [(1,)]
     with pytest.raises(dbapi.OperationalError, match="sync"):
         dbapi.connect(tmp_path / "data", sync="sometimes")
+
+
+def test_polars_reads_wide_decimals_and_structs(connection):
+    polars = pytest.importorskip("polars")
+    wide = "CAST(ms AS DECIMAL)"
+    columns = f"{wide} + 1 AS a, {wide} * {wide} AS b, {wide} / {wide} AS c, STRUCT(n := ms) AS d"
+    query = f"SELECT {columns}, CAST(ms / 8.0 AS ANY_DECIMAL) AS e FROM clicks ORDER BY ms"
+    assert polars.read_database(query, connection).rows() == connection.cursor().execute(query).fetchall()

@@ -12,7 +12,7 @@ from streamlog.errors import SqlError
 from streamlog.sql.functions.registry import FUNCTIONS
 from tests.sql.columns.test_names import store_old_entry
 from tests.sql.persistent.test_rules import STANDARD
-from tests.sql.typed_records import both_ways, memory_cluster, rows
+from tests.sql.typed_records import both_ways, memory_cluster, rows, write
 
 SOURCES = """
     CREATE STREAM s (id INT, n INT, f DOUBLE, d DECIMAL(6, 2), day DATE, t TIME) WITH (partitions=2);
@@ -177,3 +177,115 @@ def test_stored_queries_keep_their_meaning():
         query = "SELECT id FROM s WHERE f = f"
         store_old_entry(cluster, "numbers", "CREATE STREAM numbers (id INT)", query, semantics=2)
         assert sorted(rows(cluster, "SELECT * FROM numbers")) == [(3,), (4,)]
+
+
+@pytest.mark.parametrize("options", ["", STANDARD, "WITH (key_format='JSON')"])
+def test_infinite_keys_are_read_back(cluster, options):
+    groups = "SELECT f, COUNT(*) AS n FROM s WHERE id > 2 GROUP BY f"
+    name = f"infinite{len(cluster.topics)}"
+    cluster.sql(f"CREATE TABLE {name} {options} AS {groups}")
+    assert rows(cluster, f"SELECT * FROM {name} ORDER BY f") == [(1.0, 1), (float("inf"), 1)]
+
+
+@pytest.mark.parametrize("kind", ["STREAM", "TABLE"])
+def test_decimal_sum_beyond_its_type_is_exact_until_it_is_read(cluster, kind):
+    key, large = "PRIMARY KEY" if kind == "TABLE" else "KEY", 9 * 10**19
+    cluster.sql(f"""
+        CREATE {kind} wide{kind} (id INT {key}, g INT, m DECIMAL(38, 18)) WITH (partitions=2);
+        INSERT INTO wide{kind} VALUES (1, 0, {large}), (2, 0, {large});
+        CREATE TABLE total{kind} AS SELECT g, SUM(m) AS total, SUM(m) > 0 AS is_positive FROM wide{kind} GROUP BY g
+    """)
+    result = cluster.sql(f"SELECT total, is_positive FROM total{kind}")
+    assert tuple(result[0]) == (None, True) and "became NULL in column total" in result.warnings[0].message
+
+
+def test_infinity_in_a_key_of_several_columns(cluster):
+    cluster.sql("CREATE TABLE limits (id INT PRIMARY KEY, f DOUBLE PRIMARY KEY, v INT) WITH (partitions=2)")
+    cluster.sql("INSERT INTO limits VALUES (1, ?, 1), (1, ?, 2)", float("inf"), float("-inf"))
+    assert rows(cluster, "SELECT f FROM limits ORDER BY v") == [(float("inf"),), (float("-inf"),)]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT total > 0 AS v FROM (SELECT SUM({0}) AS total FROM s) GROUP BY total",
+        "SELECT SUM({0}) OVER () > 0 AS v FROM s",
+    ],
+)
+def test_later_steps_get_a_decimal_sum_beyond_its_type(cluster, query):
+    large = "CAST(id * 20000000000000000000 AS DECIMAL(38, 18))"
+    assert set(both_ways(cluster, query.format(large), "TABLE")) == {(True,)}
+
+
+def test_integer_results_in_arrays_and_structs_exceed_32_bits(cluster):
+    large = "id * 2000000000"
+    columns = f"COLLECT_LIST({large}) AS a, STRUCT(total := SUM({large})) AS b"
+    query = f"SELECT id, {columns} FROM s WHERE id = 2 GROUP BY id"
+    assert both_ways(cluster, query, "TABLE") == [(2, [4 * 10**9], {"total": 4 * 10**9})]
+
+
+@pytest.mark.parametrize("aggregate", ["MAX(d / 2)", "SUM(d / 2)", "COLLECT_LIST(d / 2)[1]"])
+def test_quotient_keeps_its_text_in_an_aggregate_of_a_stream(cluster, aggregate):
+    halves = f"SELECT id, {aggregate} AS half FROM s WHERE id = 1 GROUP BY id"
+    query = f"SELECT id, CAST(half AS STRING) AS label FROM ({halves})"
+    assert both_ways(cluster, query, "TABLE") == [(1, "0.50")]
+
+
+def test_tuple_parameter_is_not_a_list_of_values(cluster):
+    with pytest.raises(SqlError):
+        cluster.sql("SELECT id FROM s WHERE id NOT IN (?)", (1, 2))
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        "SELECT id FROM s ORDER BY DATE_DIFF('second', day, NOW()) LIMIT 1",
+        "SELECT id, UNIX_TIMESTAMP() - n AS age FROM s ORDER BY age LIMIT 1",
+        "SELECT ARG_MIN(id, DATE_DIFF('second', day, NOW())) AS id FROM s",
+        "SELECT MAX(age) FROM (SELECT UNIX_TIMESTAMP() - n AS age FROM s)",
+        "SELECT id, SUM(UNIX_TIMESTAMP() - n) OVER (ORDER BY id) AS total FROM s",
+        "SELECT DISTINCT UNIX_DATE() - n AS age FROM s",
+    ],
+)
+def test_clock_in_an_aggregate_or_order_is_not_standard(cluster, query):
+    with pytest.raises(SqlError, match="as time passes"):
+        cluster.sql(f"CREATE TABLE clocked {STANDARD} AS {query}")
+
+
+def test_clock_in_an_aggregate_warns_unless_it_is_the_time_of_arrival(cluster):
+    for clock, warnings in (("NOW", 1), ("PROCTIME", 0)):
+        cluster.sql(f"CREATE TABLE by_{clock} AS SELECT id, MAX({clock}()) AS seen FROM s GROUP BY id")
+        assert len(cluster.sql(f"SELECT * FROM by_{clock}").warnings) == warnings
+
+
+def test_lookup_in_an_aggregated_table_warns(cluster):
+    cluster.sql("""
+        CREATE TABLE counts AS SELECT id, COUNT(*) AS total FROM s GROUP BY id;
+        CREATE STREAM in_counts AS SELECT s.id, total FROM s JOIN counts c ON s.id = c.id;
+        CREATE STREAM in_plain AS SELECT id, l FROM s JOIN a ON id = x;
+        CREATE TABLE of_tables AS SELECT x, total FROM a JOIN counts ON id = x;
+        CREATE TABLE latest AS SELECT s.id, total FROM s JOIN (SELECT * FROM counts) c ON s.id = c.id
+    """)
+    (warning,) = cluster.sql("SELECT * FROM in_counts").warnings
+    assert "(SELECT * FROM counts)" in warning.message
+    assert not any(
+        cluster.sql(f"SELECT * FROM {name}").warnings for name in ("in_plain", "of_tables", "latest")
+    )
+    assert rows(cluster, "SELECT * FROM latest ORDER BY id") == [(1, 1), (2, 1), (3, 1), (4, 1)]
+
+
+def test_correlation_groups_the_decimals_that_equal_one_double(cluster):
+    cluster.sql("""
+        CREATE STREAM close (m DECIMAL(30, 20)) WITH (partitions=2);
+        INSERT INTO close VALUES (1), (1.00000000000000000001)
+    """)
+    assert column(cluster, "(SELECT COUNT(*) FROM close WHERE m = f)") == [0, 0, 0, 2]
+
+
+def test_join_of_booleans_numbers_and_strings_warns(cluster):
+    cluster.create_topic("flags", partitions=2)
+    query = "SELECT COUNT(*) FROM flags x JOIN flags y ON x.flag = y.flag"
+    write(cluster, "flags", '{"flag": true}', '{"flag": 1}')
+    assert rows(cluster, query) == [(4,)] and not cluster.sql(query).warnings
+    write(cluster, "flags", '{"flag": "true"}')
+    assert "do not match 1 and 0" in cluster.sql(query).warnings[0].message

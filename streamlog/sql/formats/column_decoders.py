@@ -38,6 +38,7 @@ from streamlog.sql.functions.types import (
     changes_values,
     is_rounded,
     loses_values,
+    unbounded,
 )
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.values.keys import unquoted
@@ -50,7 +51,7 @@ NUMBERS: Final = {"INTEGER": ">i", "BIGINT": ">q", "DOUBLE": ">d"}
 INVALID: Final = object()
 """The result of `json_values` for a value that is not JSON."""
 
-_NUMBER: Final = re.compile(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?")
+_NUMBER: Final = re.compile(rb"-?\d+(\.\d+)?([eE][+-]?\d+)?|Infinity")
 _INTEGER: Final = re.compile(r"\s*-?[0-9]{1,19}\s*")
 _NOT_IN_FIELD: Final = re.compile(r'["\\\x00-\x1f]')
 _PYTHON: Final = {"INTEGER": int, "BIGINT": int, "DOUBLE": float, "STRING": str, "BOOLEAN": bool}
@@ -156,6 +157,8 @@ def conformed(column: Column, type: SqlType) -> Column:
     kind = _PYTHON.get(type.name)
     if type.name == ANY or set(map(_type_of, column)) <= {kind, NoneType}:
         return column
+    if type.name in NESTED:  # As in a plain column, an integer can be a result that exceeds 32 bits.
+        type = type.mapped(unbounded)
     kind = None if kind is float else kind  # The cast makes all NaNs one object.
     return [value if _type_of(value) is kind else cast(value, type) for value in column]
 

@@ -83,6 +83,11 @@ class SqlType(msgspec.Struct, frozen=True):
             return True
         return any(type.contains(*names) for _, type in self.fields)
 
+    def mapped(self, change: Callable[[SqlType], SqlType]) -> SqlType:
+        """Apply a function to this type and to every type nested in it."""
+        fields = tuple((name, type.mapped(change)) for name, type in self.fields)
+        return change(replace(self, element=self.element and self.element.mapped(change), fields=fields))
+
 
 UNKNOWN: Final = SqlType(ANY)
 BOOLEAN, INTEGER, BIGINT, DOUBLE, STRING = map(SqlType, ("BOOLEAN", "INTEGER", "BIGINT", "DOUBLE", "STRING"))
@@ -181,6 +186,11 @@ def type_of_arithmetic(sign: str, left: SqlType, right: SqlType) -> SqlType:
 def unbounded(type: SqlType) -> SqlType:
     """Return the type for results of arithmetic in a type."""
     return replace(type, may_overflow=True) if type.name == "INTEGER" else type
+
+
+def widened(type: SqlType, precision: int | None = PRECISION_MAX) -> SqlType:
+    """Return a type whose decimals can hold a sum that exceeds them. Without a `precision`, they are not padded."""
+    return type.mapped(lambda part: replace(part, precision=precision) if part.precision else part)
 
 
 def _are_exact(left: SqlType, right: SqlType) -> bool:
@@ -329,7 +339,7 @@ def _to_integer(value: SqlValue, to: SqlType) -> int | None:
         value = Decimal(_digits(value))
     if isinstance(value, (datetime, date, time)):
         return None
-    limit = _INT32 if to.name == "INTEGER" else _INT64
+    limit = _INT32 if to.name == "INTEGER" and not to.may_overflow else _INT64
     return int(value) if -limit - 1 < value < limit else None  # `int` truncates towards zero.
 
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.sql.functions.time_functions import TAKE_UNITS
-from streamlog.sql.functions.timestamps import interval_of
+from streamlog.sql.functions.timestamps import Months, interval_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed
 from streamlog.sql.syntax import (
@@ -166,6 +166,9 @@ def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
 def over_definition(parser: ExpressionParser, made: Over) -> Over:
     """Parse the `(PARTITION BY ... ORDER BY ... ROWS ...)` of a window function."""
     parser._need("(")
+    if parser._is_name() and parser._words[parser._place + 1].upper in ("ORDER", "ROWS", "RANGE", ")"):
+        message = "extending a named window is not supported; write OVER name, or the whole definition"
+        raise error_at(parser._text, parser._word.at, parser._word.width, message)
     partition_by: tuple[Expression, ...] = ()
     order_by: tuple[Order, ...] = ()
     rows: tuple[int | None, int | None] | None = None
@@ -220,6 +223,11 @@ def _range_offset(parser: ExpressionParser) -> float | timedelta:
     """Parse a number or an interval."""
     node = parser._expression(8)
     value = node.value if isinstance(node, Literal) else None
+    if isinstance(value, Months):
+        message = (
+            "RANGE in months or years is not supported; use days, or ORDER BY YEAR(day) * 12 + MONTH(day)"
+        )
+        raise error_at(parser._text, node.at, node.width, message)
     if isinstance(value, bool) or not isinstance(value, (int, float, timedelta)) or _as_number(value) < 0:
         message = "the offset of RANGE must be a non-negative number, or an interval of at most weeks"
         raise error_at(parser._text, node.at, node.width, message)

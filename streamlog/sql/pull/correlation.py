@@ -161,6 +161,9 @@ class OuterReferences:
         equality = syntax.Binary("=", syntax.Name("inner"), syntax.Name("outer"), at=at, width=width)
         ExpressionEvaluator(self._text, types, ()).check(equality)
         names = {type.name for type in types.values()}
+        if (types["inner"].name, types["outer"].name) == ("DECIMAL", "DOUBLE"):
+            # Several decimals can equal one DOUBLE, and must then form one group.
+            return syntax.Cast(inner, syntax.Type("DOUBLE"), at=at, width=width), outer
         if len(names) == 1 or names.isdisjoint((*MOMENTS, "TIME")):
             return inner, outer
         to = syntax.Type("TIME" if "TIME" in names else "TIMESTAMP")

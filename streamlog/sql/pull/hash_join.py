@@ -18,8 +18,10 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.rows import ResultWarning
 from streamlog.sql import provenance
 from streamlog.sql.columns.sort import GroupKeys, representatives
+from streamlog.sql.execution import warn
 from streamlog.sql.functions.identity import are_several
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.pull.range_bounds import Bound
@@ -30,6 +32,11 @@ from streamlog.streams.rows.batch import has_none
 SMALL_ROWS: Final = 100_000
 PAIRS_MAX: Final = 100_000
 """The approximate maximum number of rows in a block of joined rows."""
+_MIXED_BOOLEANS: Final = ResultWarning(
+    "a join key mixes booleans and numbers with other types, so TRUE and FALSE do not match 1 and 0 as they do "
+    "in an expression; CAST both sides to one type",
+    0,
+)
 Blocks = Iterator[tuple[int, Block]]
 
 
@@ -197,6 +204,8 @@ class KeyIndex:
 def _conversion(types: set[type]) -> str:
     """Return the conversion after which Python's equality is SQL's for values of these types."""
     kinds = {int if kind in (float, Decimal) else kind for kind in types - {type(None)}}
+    if {bool, int} < kinds:
+        warn([_MIXED_BOOLEANS])
     if are_several(kinds) or not kinds.isdisjoint((list, dict)):
         return "timestamp" if all(issubclass(kind, date) for kind in kinds) else "bytes"
     return "float" if {float, Decimal} <= types else ""

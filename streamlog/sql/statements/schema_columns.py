@@ -146,12 +146,7 @@ def exact_columns(
 
 
 def _with_room(type: SqlType) -> SqlType:
-    fields = tuple((name, _with_room(field)) for name, field in type.fields)
-    return (
-        BIGINT
-        if type.may_overflow
-        else replace(type, element=type.element and _with_room(type.element), fields=fields)
-    )
+    return type.mapped(lambda part: BIGINT if part.may_overflow else part)
 
 
 def register_schemas(

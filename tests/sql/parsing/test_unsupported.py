@@ -41,6 +41,9 @@ def cluster():
         ("SELECT SUM(a) OVER (ORDER BY b ROWS 1 PRECEDING EXCLUDE CURRENT ROW) FROM t", "a frame before"),
         ("SELECT LAST_VALUE(a IGNORE NULLS) OVER (ORDER BY b) FROM t", "LATEST_BY_OFFSET"),
         ("SELECT ARRAY_AGG(a ORDER BY b) FROM t", "sort the rows in a subquery"),
+        ("SELECT SUM(a) OVER (w ROWS 1 PRECEDING) FROM t WINDOW w AS (ORDER BY b)", "whole definition"),
+        ("SELECT SUM(a) OVER w FROM t WINDOW v AS (PARTITION BY a), w AS (v ORDER BY b)", "whole definition"),
+        ("SELECT SUM(a) OVER (ORDER BY b RANGE INTERVAL 1 MONTH PRECEDING) FROM t", "use days"),
         ("SELECT TOP 3 a FROM t", "LIMIT"),
     ],
 )

@@ -41,6 +41,7 @@ from streamlog.sql.functions.types import BIGINT, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
+from streamlog.values.numbers import with_finite_numbers
 
 if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue.schema_encoding import SchemaRows
@@ -174,6 +175,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
             return [None if row == (None,) else _line(row, self.delimiter) for row in rows]
         if len(self.columns) == 1:
             return [self._scalar(value) for value in columns[0]]
+        if any(type.contains("DOUBLE") for _, type in self.columns):
+            rows = zip(*map(with_finite_numbers, map(list, columns)), strict=True)
         if self.format == "JSON":
             return [msgspec.json.encode(dict(zip(self.names, row, strict=True))) for row in rows]
         return [msgspec.json.encode(row, order="deterministic") for row in rows]
@@ -181,7 +184,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
     def _scalar(self, value: SqlValue) -> bytes | None:
         key = stored(value, self.columns[0][1], self.format)
         if key is not None and (self.format == "JSON" or (self.format == EITHER and key[:1] == b'"')):
-            return msgspec.json.encode(value, order="deterministic")
+            return msgspec.json.encode(with_finite_numbers(value), order="deterministic")
         return key
 
     def converted(self, keys: Sequence[bytes | None], to: KeyLayout) -> list[bytes | None]:

@@ -16,7 +16,7 @@ import msgspec
 
 from streamlog.sql.formats.column_decoders import from_json
 from streamlog.sql.functions.aggregates import SqlAggregate
-from streamlog.sql.functions.types import SqlType, cast, text_of
+from streamlog.sql.functions.types import SqlType, cast, text_of, widened
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
 from streamlog.streams.rows.typedefs import AggregateState, Partial
@@ -44,7 +44,9 @@ def needs_values(about: SqlAggregate, types: Sequence[SqlType]) -> bool:
 
 def read_back(column: Column, type: SqlType) -> Column:
     """Convert a column of stored states to values of the given type."""
-    return from_json(column, type) if any(name in str(type) for name in _STORED_AS_STRINGS) else column
+    return (
+        from_json(column, widened(type)) if any(name in str(type) for name in _STORED_AS_STRINGS) else column
+    )
 
 
 class ExactFold(Aggregate):

@@ -19,7 +19,7 @@ from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.table_accumulators import exact_total
-from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of
+from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of, widened
 from streamlog.sql.parsing.tree_transforms import shape
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
@@ -85,7 +85,8 @@ class GroupStates:
         self._arguments: dict[Any, StreamExpression] = {}
         window_ms = None if window is None else 0 if window.kind == "SESSION" else window.size_ms
         self._keys = KeyLayout(
-            tuple((f"group {number}", type) for number, type in enumerate(key_types)), window_ms=window_ms
+            tuple((f"group {number}", widened(type)) for number, type in enumerate(key_types)),
+            window_ms=window_ms,
         )
         self._stored = {f"group {number}": f"group{number or ''}" for number in stored}
         parts = {f"a{number}": self._aggregate(*fold) for number, fold in enumerate(folds)}
@@ -118,6 +119,7 @@ class GroupStates:
         is_exact = needs_values(about, types)
         takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
         is_new = self._rows.semantics > FOURTH_SEMANTICS
+        compared = self._in_state(types[0]) if self._rows.are_numbers(fold.arguments[0]) else types[0]
         may_be_mixed = types[0].may_have_fractions or types[0].name == ANY
         is_mixed = is_new and may_be_mixed
         is_rounded = may_be_mixed or (types[0].name == "DOUBLE" and not self._is_standard)
@@ -134,7 +136,7 @@ class GroupStates:
             if takes_numbers:
                 columns = [numbers_only(column, type) for column, type in zip(columns, types, strict=True)]
             elif about.compares:  # Undeclared columns may hold values of other types.
-                columns[0] = list(conformed(columns[0], types[0]))
+                columns[0] = list(conformed(columns[0], compared))
             if about.name == "STRING_AGG":
                 columns = [[None if value is None else text_of(value) for value in columns[0]]]
             elif not is_exact and not has_own_state:
@@ -159,6 +161,15 @@ class GroupStates:
             )
         made = about.make(selector, *fold.constants)
         return ExactFold(made, selector, types) if is_exact and not has_own_state else made
+
+    def _in_state(self, type: SqlType) -> SqlType:
+        """Return a type without the limit on the digits of decimals, which a sum can exceed.
+
+        Over a stream, decimals also keep their own scale, as in a pull query. Over a table, that would make the
+        scale depend on retracted rows.
+        """
+        is_padded = self._is_table or self._rows.semantics <= FOURTH_SEMANTICS
+        return widened(type) if is_padded else widened(type, None)
 
     def from_legacy(self, state: list[Any]) -> AggregateState:
         """Convert a legacy state, which starts with the grouping value. See `migration`."""
@@ -185,7 +196,7 @@ class GroupStates:
         for number, fold in enumerate(self._folds):
             if f"aggregate {number}" not in used:
                 continue
-            type = DECIMAL if is_decimal_average(fold) else fold.type
+            type = DECIMAL if is_decimal_average(fold) else self._in_state(fold.type)
             column = read_back(results[f"a{number}"], type)
             if fold.about.of_nothing is not None and has_none(column):
                 column = [fold.about.of_nothing if value is None else value for value in column]

@@ -24,7 +24,7 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
 from streamlog.sql.functions.identity import storable, unified
-from streamlog.sql.functions.types import TEMPORAL, SqlType
+from streamlog.sql.functions.types import TEMPORAL, SqlType, widened
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.semantics import FIFTH_SEMANTICS, FIRST_SEMANTICS, SECOND_SEMANTICS, note_outdated
@@ -159,7 +159,7 @@ class RowExpressions:
             return lambda rows: _fitted(compute(rows), type)
         if self.semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
             # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
-            return lambda rows: with_finite_numbers(storable(conformed(compute(rows), type)))
+            return lambda rows: with_finite_numbers(storable(conformed(compute(rows), widened(type))))
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))
 
     def are_numbers(self, expression: syntax.Expression) -> bool:

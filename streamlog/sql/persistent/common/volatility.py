@@ -6,10 +6,11 @@ evaluates one because time has passed.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from streamlog.sql import syntax
+from streamlog.sql.columns.plan import is_aggregate
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, name_of, own_parts_of, parts_of
@@ -43,7 +44,7 @@ def check_repeatable(
 
 
 def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
-    """Return the first call that reads the clock for a condition, a comparison or a group, also through a column."""
+    """Return the first call that reads the clock to compare, group or combine rows, also through a column."""
     for query in parts_of(statement):
         if not isinstance(query, syntax.Query):
             continue
@@ -54,7 +55,27 @@ def clock_in_condition(statement: syntax.Query) -> syntax.Call | None:
             for expression in filter(None, expressions):
                 if (call := _clock_in(expression, columns)) is not None:
                     return call
+        for call in _clocks_across_rows(query, inputs, results):
+            if call is not None and call.name != "PROCTIME":
+                return call
     return None
+
+
+def _clocks_across_rows(
+    query: syntax.Query, inputs: dict[str, syntax.Call], results: dict[str, syntax.Call]
+) -> Iterator[syntax.Call | None]:
+    """Yield the call that reads the clock, or None, for each expression that aggregates or orders rows."""
+    combined = [item.expression for item in query.select if query.is_distinct]
+    order = [_selected_at(query, item.expression) for item in query.order_by if query.limit]
+    for part in own_parts_of(query):
+        if is_aggregate(part):
+            combined.append(part)
+        elif isinstance(part, syntax.Over):
+            combined += [*part.arguments, *part.partition_by]
+            order += [item.expression for item in part.order_by]
+    yield from (_clock_in(expression, inputs) for expression in combined)
+    # The clock alone is the order of arrival.
+    yield from (_clock_in(key, results | inputs) for key in order if volatile_call(key) is not key)
 
 
 def _is_test(node: syntax.Node) -> bool:
@@ -65,7 +86,7 @@ def _is_test(node: syntax.Node) -> bool:
 
 
 def _selected_at(query: syntax.Query, group: syntax.Expression) -> syntax.Expression:
-    """Return the expression that a position in GROUP BY refers to, or any other group unchanged."""
+    """Return the expression that a position in GROUP BY or ORDER BY refers to, or any other unchanged."""
     position = group.value if isinstance(group, syntax.Literal) else None
     return (
         query.select[position - 1].expression
@@ -105,8 +126,8 @@ def _clock_results(query: syntax.Query, first: syntax.Query | None = None) -> di
 
 
 def never_expires(call: syntax.Call) -> str:
-    """Describe the effect of a condition on the clock."""
+    """Describe the effect of a call that `clock_in_condition` has found."""
     return (
-        f"a condition on {call.name}() is evaluated when a row arrives, so the result does not change "
-        "as time passes; apply it in the SELECT that reads the result"
+        f"{call.name}() is evaluated when a row arrives, so a condition, group, aggregate or order that uses it "
+        "does not change as time passes; apply it in the SELECT that reads the result"
     )

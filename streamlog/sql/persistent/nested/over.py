@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.formats.column_decoders import conformed
+from streamlog.sql.functions.types import widened
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.flows import ExpiryTime, RowFlow, StepContext, shape_of
 from streamlog.sql.persistent.common.row_expressions import RowSchema
@@ -142,7 +143,7 @@ class SqlOverFunctions:
                 part.rows = part.rows[needed:]
         pairs = zip(columns, self._types, strict=True)
         return self._build(
-            wanted, *(column if type is None else conformed(column, type) for column, type in pairs)
+            wanted, *(column if type is None else conformed(column, widened(type)) for column, type in pairs)
         )
 
 

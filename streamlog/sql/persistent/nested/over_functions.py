@@ -24,6 +24,7 @@ from streamlog.sql.functions.accumulators import (
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.moving_frames import frame_results
 from streamlog.sql.functions.table_accumulators import exact_total
+from streamlog.sql.functions.types import widened
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.semantics import FOURTH_SEMANTICS
@@ -157,7 +158,7 @@ class FrameFunction(OverFunction):
         if self._about.takes_numbers:
             columns = [numbers_only(column, type) for column, type in zip(columns, self._types, strict=True)]
         elif self._about.compares:  # Undeclared columns may hold values of other types.
-            columns[0] = list(conformed(columns[0], self._types[0]))
+            columns[0] = list(conformed(columns[0], widened(self._types[0])))
         if len(columns) > 1:
             return [[None if None in row else row for row in zip(*columns, strict=True)]]
         return columns or [[1] * len(rows)]

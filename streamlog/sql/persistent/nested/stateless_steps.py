@@ -17,7 +17,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.window_tables import bound_column, bound_offset_ms, window_starts
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.formats.event_time import milliseconds
-from streamlog.sql.functions.types import SqlType, needs_promotion, promoted
+from streamlog.sql.functions.types import SqlType, needs_promotion, promoted, widened
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.explode import ExplodedQuery, regrouped
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, shape_of, updating
@@ -97,7 +97,7 @@ def _computes(
         if name not in shape.unsure and (
             (is_other and type.is_number) or (not is_name and type.name == "DOUBLE")
         ):
-            return lambda some: list(conformed(compute(some), type))
+            return lambda some: list(conformed(compute(some), widened(type)))
         if isinstance(value, syntax.Name) and needs_promotion(source.columns[value.name], type):
             return lambda some: [promoted(item, type) for item in compute(some)]
         return compute

@@ -22,6 +22,8 @@ from streamlog.client.rows import ResultWarning
 from streamlog.errors import AuthorizationError, StreamlogTimeoutError
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn
+from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
 from streamlog.sql.persistent.planner import Planner, can_hold_results, parsed_query, query_of
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
@@ -105,6 +107,7 @@ class CatchUp:
                 pass
             done.add(entry.name)
             self._check_clock(entry)
+            self._check_lookups(entry)
             self._check_rules(entry)
             worker = self.workers.get(entry.name)
             # In this order, counts that are just being published are found in one place or the other.
@@ -117,6 +120,22 @@ class CatchUp:
             target = entry if entry.into is None else self.catalogue.find(entry.into)
             if target is not None and target.declared.kind == "TABLE":
                 warn([ResultWarning(f"query {entry.name}: {never_expires(call)}", 0)])
+
+    def _check_lookups(self, entry: CatalogueEntry) -> None:
+        """Warn if a stream is joined with a table that lacks some of its earlier rows."""
+
+        def is_table(name: str) -> bool:
+            found = self.catalogue.find(name)
+            return found is not None and found.create is not None and found.declared.kind == "TABLE"
+
+        for name in looked_up(query_of(entry), is_table) if _has_join(entry.query or "") else ():
+            if any(combines_rows(query_of(writer)) for writer in self._planner.feeding([name])):
+                message = (
+                    f"query {entry.name} looks up {name} as of each record's timestamp, but a query updates that "
+                    "table only once for each batch, so a record can find an older row or none. To match "
+                    f"the latest rows, create a table that joins (SELECT * FROM {name})"
+                )
+                warn([ResultWarning(message, 0)])
 
     def _check_rules(self, entry: CatalogueEntry) -> None:
         """Warn if a query keeps rules of an earlier release that can make its result wrong."""
@@ -185,6 +204,11 @@ class CatchUp:
 @lru_cache(1024)
 def _clock_in_condition(text: str) -> syntax.Call | None:
     return clock_in_condition(parsed_query(text))
+
+
+@lru_cache(1024)
+def _has_join(text: str) -> bool:
+    return any(isinstance(part, syntax.Join) for part in parts_of(parsed_query(text)))
 
 
 class _Wait:

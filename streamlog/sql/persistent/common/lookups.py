@@ -1,0 +1,38 @@
+"""Find the lookups of a stream's records in tables that queries compute.
+
+Such a table gets one update for each key and transaction, and the update of a group has the highest timestamp
+that its aggregation has seen. A lookup as of an earlier time finds an older row, or none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.plan import is_aggregate
+from streamlog.sql.parsing.tree_transforms import parts_of
+
+
+def combines_rows(node: syntax.Node) -> bool:
+    """Return whether a query or one of its subqueries groups, aggregates or ranks rows."""
+    return any(
+        is_aggregate(part)
+        or isinstance(part, syntax.Over)
+        or (isinstance(part, syntax.Query) and (part.group_by or part.is_distinct or part.order_by))
+        for part in parts_of(node)
+    )
+
+
+def looked_up(statement: syntax.Query, is_table: Callable[[str], bool]) -> Iterator[str]:
+    """Yield the names of the tables that a statement joins with a stream."""
+
+    def is_stream(source: syntax.TableReference) -> bool:
+        if source.query is None:
+            return not is_table(source.name)
+        return (statement.emit == "FINAL" or not combines_rows(source)) and is_stream(source.query.source)
+
+    for query in parts_of(statement):
+        if isinstance(query, syntax.Query):
+            sources = [query.source, *(join.source for join in query.joins)]
+            if query.joins and any(map(is_stream, sources)):
+                yield from (one.name for one in sources if one.query is None and is_table(one.name))
