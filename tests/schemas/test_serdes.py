@@ -191,7 +191,7 @@ def test_corrupt_value_does_not_shift_its_neighbors(cluster):
 def test_deeply_nested_data_is_an_error(cluster):
     cluster.schemas.register("a-value", record(field("next", ["null", "Order"])))
     send(cluster, "a", None, b"\0\0\0\0\1" + b"\2" * 500_000 + b"\0")
-    with pytest.raises(errors.DeserializationError, match="recursion"):
+    with pytest.raises(errors.DeserializationError, match="more than 256 levels"):
         read(cluster, "a")
 
 

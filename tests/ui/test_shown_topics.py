@@ -175,3 +175,13 @@ def test_sql_from_an_earlier_page_changes_only_other_topics(
     assert not cluster.sql("SELECT * FROM s")
     assert error_of("INSERT INTO u (a) VALUES (1)", token) is None
     assert error_of("INSERT INTO s (a) VALUES (1)", token_of(client.page("/sql"))) is None
+
+
+def test_links_to_records_of_a_deleted_topic_are_rejected(tmp_path: Path) -> None:
+    with streamlog.open(tmp_path, sync="off") as cluster, client_of(cluster, allow_changes=True) as client:
+        fill(cluster, "old")
+        page = client.page("/topics/t/messages?record=0@1", "old 2")
+        links = set(map(unescape, re.findall(r'href="(/topics/t/(?:download|export|produce)\?[^"]*)"', page)))
+        assert len(links) == 4
+        recreate_topic(cluster)
+        assert {client.http.get(link).status_code for link in links} == {410}

@@ -380,7 +380,7 @@ def mariadb(bench, sample):
 
 def requests(bench, sample, sink, **options):
     target = f"/{sink.__name__}/{sample.topic}/"
-    export(bench, sample, sink.__name__, sink(bench.server.url + target, **options))
+    export(bench, sample, sink.__name__, sink(f"{bench.server.url}{target}{sample.topic}", **options))
     return [request.body for request in list(bench.server.requests) if request.target.startswith(target)]
 
 

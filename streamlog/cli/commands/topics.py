@@ -299,7 +299,7 @@ def _confirm(arguments: argparse.Namespace, describe: Callable[[], str]) -> None
     """On a terminal, ask before deleting. Raises CommandError if the user declines."""
     if arguments.yes or not (sys.stdin.isatty() and sys.stderr.isatty()):
         return
-    print_error(f"Permanently delete {describe()}? [y/N] ", end="")
+    print_error(f"Permanently delete {describe()}? [y/N] ", sys.stderr, end="")
     if sys.stdin.readline().strip().lower() not in ("y", "yes"):
         raise CommandError("nothing was deleted")
 

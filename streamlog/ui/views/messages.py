@@ -14,7 +14,7 @@ from typing import Final
 
 from flask import Blueprint, Response, request
 from msgspec.structs import replace
-from werkzeug.exceptions import BadRequest, Gone, TooManyRequests
+from werkzeug.exceptions import BadRequest, TooManyRequests
 
 from streamlog import Cancellation
 from streamlog.client.cluster.staleness import check_topics
@@ -263,6 +263,7 @@ def messages(name: str) -> Response:
         data,
         is_live=is_running or is_drawing,
         poll_url=here(cursor=pinned, topic_id=first_id if is_following else topic.topic_id),
+        topic_id=topic.topic_id,
         list_url=here(cursor=pinned, record=None, topic_id=topic.topic_id),
         shown=shown,
         filter=filter,
@@ -275,11 +276,8 @@ def messages(name: str) -> Response:
 
 
 def _first_id(topic: TopicSample) -> str:
-    """Return the id that the topic had when the URL was made. Reject offsets that refer to a deleted topic."""
-    topic_id = request.args.get("topic_id") or topic.topic_id
-    if topic_id != topic.topic_id and (request.args.get("cursor") or request.args.get("record")):
-        raise Gone(f"Topic {topic.name} was deleted and recreated, so these records no longer exist.")
-    return topic_id
+    """Return the id that the topic had when the URL was made."""
+    return request.args.get("topic_id") or topic.topic_id
 
 
 def _omissions(topic: TopicSample) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from flask import Blueprint, Response, redirect, request
-from werkzeug.exceptions import NotFound, ServiceUnavailable
+from werkzeug.exceptions import Gone, NotFound, ServiceUnavailable
 
 from streamlog.client.cluster.staleness import topic_ids
 from streamlog.connectors import without_passwords
@@ -96,7 +96,7 @@ def topics() -> Response:
 
 
 def find_topic(name: str) -> TopicSample:
-    """Return the current state of a topic, or raise NotFound."""
+    """Return the current state of a topic, or raise NotFound. Reject a link to records of a deleted topic."""
     if (probe := current_site().sampler.partitions).has_failed:  # do not hold a thread until a timeout
         raise ServiceUnavailable(probe.problem)
     cluster = current_site().cluster
@@ -106,6 +106,9 @@ def find_topic(name: str) -> TopicSample:
         if is_poll():
             raise NotFound(f"Topic {name[:250]!r} was deleted.")
         raise NotFound(f"There is no topic {name[:250]!r}.")
+    has_offsets = request.args.get("cursor") or request.args.get("record") or request.path.endswith("/export")
+    if has_offsets and (request.args.get("topic_id") or ids[name]) != ids[name]:
+        raise Gone(f"Topic {name} was deleted and recreated, so these records no longer exist.")
     note_topics(ids)
     return topic_sample(name, ids[name], partitions)
 
