@@ -139,7 +139,9 @@ class Sql:
         type = type_of(parse_type(returns))
         if isinstance(type, str):
             raise SqlError(type, line=1, column=1)
-        register(name or given.__name__, marking_errors(given), type, given.__doc__ or "", hides_errors=False)
+        register(
+            name or given.__name__, marking_errors(given), type, given.__doc__ or "", is_user_defined=True
+        )
         return given
 
     # -- persistent queries ------------------------------------------------------------------------------

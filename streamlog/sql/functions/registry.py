@@ -42,6 +42,7 @@ class ScalarFunction(msgspec.Struct, frozen=True):
     least: int
     most: int | None
     about: str
+    is_user_defined: bool = False
 
     def type(self, arguments: Sequence[SqlType]) -> SqlType:
         return self.returns if isinstance(self.returns, SqlType) else self.returns(arguments)
@@ -102,7 +103,7 @@ def register(
     *,
     sees_null: bool = False,
     takes: tuple[int, int | None] | None = None,
-    hides_errors: bool = True,
+    is_user_defined: bool = False,
 ) -> None:
     """Register a scalar function.
 
@@ -114,10 +115,11 @@ def register(
         sees_null: Call the function even if an argument is NULL.
         takes: The minimum and maximum number of arguments. By default they are read from the signature, which
             some Python built-ins lack.
-        hides_errors: Return NULL instead of raising an exception for invalid input.
+        is_user_defined: Let exceptions propagate. A built-in function returns NULL for invalid input.
     """
-    call = _wrapped(name.upper(), function, sees_null, hides_errors)
-    FUNCTIONS[name.upper()] = ScalarFunction(name.upper(), call, returns, *(takes or _arity(function)), about)
+    call = _wrapped(name.upper(), function, sees_null, hides_errors=not is_user_defined)
+    least, most = takes or _arity(function)
+    FUNCTIONS[name.upper()] = ScalarFunction(name.upper(), call, returns, least, most, about, is_user_defined)
 
 
 def _wrapped(

@@ -6,7 +6,8 @@
 
 States are converted to rows by the same code that writes the output topic, so both give the same result. The
 store evicts old windows and the topic does not, so the topic is read unless a condition on `windowstart`
-limits the query to windows that are still retained.
+limits the query to windows that are still retained. The topic is also read if converting a state again could
+give another row: the query was replaced, or its results call NOW() or a similar function.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.tree_transforms import conditions_of
+from streamlog.sql.persistent.common.volatility import is_deterministic
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.typedefs import Block, Parameters
 from streamlog.values.keys import written_key
@@ -209,7 +211,7 @@ class MaterializedTables:
         if type(context.cluster) is not Cluster or context.workers.app(name) is None:
             return None
         entry = context.catalogue.find(name)
-        if entry is None or not entry.query or entry.is_paused:
+        if entry is None or not entry.query or entry.is_paused or entry.has_earlier_results:
             return None
         end = context.catalogue.end
         if self._tables.get(entry.name, (-1, None))[0] != end:
@@ -222,6 +224,9 @@ class MaterializedTables:
         if not isinstance(persistent, SimpleQuery):
             return None
         if not persistent.plan.is_grouped or persistent.query.emit == "FINAL":
+            return None
+        results = [persistent.plan.having, *(column.expression for column in persistent.plan.selected)]
+        if not all(map(is_deterministic, filter(None, results))):
             return None
         declared = entry.declared
         if declared.keys.needs_conversion or declared.event_time is not None:

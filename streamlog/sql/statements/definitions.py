@@ -126,6 +126,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
+        is_same = (before.query, repr(before.parameters)) == (query_text, repr(values))
+        entry.has_earlier_results = before.has_earlier_results or not is_same
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from threading import Thread
 
 import pytest
@@ -178,3 +179,25 @@ def test_concurrent_lookups():
             thread.join()
         assert wrong == []
         assert sorted(map(tuple, cluster.sql("SELECT k, n FROM t"))) == [("a", 11), ("b", 12)]
+
+
+@pytest.mark.parametrize("call", ["UUID()", "RANDOM()", "TICKET(k)"])
+def test_volatile_results_are_not_computed_again(call):
+    with streamlog.open(":memory:") as cluster:
+        tickets = count()
+        cluster.sql.function(lambda _: next(tickets), name="ticket", returns="INT")
+        cluster.sql(f"""
+            CREATE STREAM s (k STRING) WITH (partitions=2); INSERT INTO s VALUES ('a');
+            CREATE TABLE t AS SELECT k, COUNT(*) AS n, {call} AS x FROM s GROUP BY k
+        """)
+        assert cluster.sql("SELECT x FROM t")[0].x == cluster.sql("SELECT x, rowtime FROM t")[0].x
+
+
+def test_replaced_query_keeps_its_earlier_results():
+    create = "CREATE OR REPLACE TABLE t AS SELECT k, SUM(n) * ? AS n FROM s GROUP BY k"
+    with streamlog.open(":memory:") as cluster:
+        cluster.sql("CREATE STREAM s (k STRING, n INT) WITH (partitions=2); INSERT INTO s VALUES ('a', 1)")
+        for factor in (1, 1, 100, 100):
+            cluster.sql(create, factor)
+            assert cluster.sql("SELECT n FROM t")[0].n == 1
+            assert (cluster.sql._context.stores.table("t") is None) == (factor == 100)

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import is_aggregate
-from streamlog.sql.functions.registry import SYNONYMS
+from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, name_of, own_parts_of, parts_of
 
@@ -29,6 +29,12 @@ def volatile_call(*expressions: syntax.Expression, among: Collection[str] = VOLA
     return next(
         (call for call in calls if not call.arguments and SYNONYMS.get(call.name, call.name) in among), None
     )
+
+
+def is_deterministic(expression: syntax.Expression) -> bool:
+    """Return whether an expression calls neither a volatile function nor a user-defined one, which could be."""
+    called = (FUNCTIONS.get(part.name) for part in parts_of(expression) if isinstance(part, syntax.Call))
+    return volatile_call(expression) is None and not any(one and one.is_user_defined for one in called)
 
 
 def check_repeatable(
