@@ -41,7 +41,13 @@ import msgspec
 
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
-from streamlog.values.foreign_types import decode_hook, encode_hook, is_pydantic, pydantic_adapter
+from streamlog.values.foreign_types import (
+    decode_hook,
+    encode_hook,
+    is_pydantic,
+    pydantic_adapter,
+    storing_defaults,
+)
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import HasSchemas
@@ -138,7 +144,7 @@ class SchemaSerde(Serde[T], frozen=True, kw_only=True):
         Returns:
             An object with the methods `serialize` and `deserialize`.
         """
-        bound: BoundSerde[T] = _schema_serdes().Bound(self, cluster.schemas, topic, key)
+        bound: BoundSerde[T] = _schema_serdes().Bound(self, cluster, topic, key)
         return bound
 
 
@@ -396,7 +402,7 @@ def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callabl
             value=_shown(of_type),
             allowed=allowed,
         ) from error
-    return decode
+    return storing_defaults(decode, of_type)
 
 
 def _is_opaque_class(of_type: object) -> bool:

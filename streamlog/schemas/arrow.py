@@ -16,7 +16,16 @@ from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema, latest_keys
 from streamlog.values.keys import written_key
 from streamlog.values.numbers import trimmed
-from streamlog.values.shapes import ANY, Convert, TypeShape, conversion, decode_exactly, from_json, to_json
+from streamlog.values.shapes import (
+    ANY,
+    Convert,
+    TypeShape,
+    conversion,
+    decode_exactly,
+    from_json,
+    to_json,
+    with_defaults,
+)
 from streamlog.values.spellings import time_in_style, with_times
 from streamlog.values.versions import may_lose_data
 
@@ -97,7 +106,12 @@ class RegisteredColumns:
         for writer, rows, values in groups:
             if writer.codec.has_read_raw_values:
                 values = [_without_raw_times(value, writer.codec.shape, self._topic) for value in values]
-            converted.update(zip(rows, self._as_shape(values, writer.codec.shape, shape), strict=True))
+            values = self._as_shape(values, writer.codec.shape, shape)
+            if writer.schema.type == "JSON":
+                values = _applied(with_defaults(shape), values)
+                if writer.codec.shape != shape:  # a string may have gained a format
+                    values = _applied(from_json(shape, is_lenient=True), values)
+            converted.update(zip(rows, values, strict=True))
         if len(converted) < len(column):
             others = [
                 (row, data) for row, data in enumerate(column) if data is not None and row not in converted

@@ -28,7 +28,7 @@ from streamlog.errors import ConfigError
 from streamlog.schemas.formats.avro_names import NAME, Named, branch_name, definition_of, resolved
 from streamlog.schemas.formats.avro_values import Checkers
 from streamlog.schemas.instances import NO_DEFAULT, fields_of_class, has_fields
-from streamlog.values.foreign_types import decode_hook, is_pydantic, pydantic_adapter
+from streamlog.values.foreign_types import decode_hook, is_pydantic, pydantic_adapter, storing_defaults
 from streamlog.values.shapes import Misfit
 
 DRAFT: Final = "https://json-schema.org/draft/2020-12/schema"
@@ -227,7 +227,7 @@ def builder(cls: Any) -> Callable[[Any], Any]:
             msgspec.json.Decoder(cls, dec_hook=decode_hook)
         except TypeError as error:
             raise unsupported(cls, "avro", error) from None
-        build = partial(msgspec.convert, type=cls, dec_hook=decode_hook)
+        build = storing_defaults(partial(msgspec.convert, type=cls, dec_hook=decode_hook), cls)
     if not has_fields(cls):
         return build
     names = [field.name for field in fields_of_class(cls)]
@@ -285,13 +285,39 @@ def _pydantic_schema(cls: Any, marks_decimals: bool) -> Any:
     return pydantic_adapter(cls).json_schema(schema_generator=generator)
 
 
-def json_schema_of(cls: Any, marks_decimals: bool = True) -> Any:
+def _mark_times(info: Any, node: Any, definitions: dict[str, Any], seen: set[tuple[int, int]]) -> None:
+    """Add the formats that msgspec omits for a `datetime` or `time` that need not have a time zone."""
+    if not isinstance(node, dict) or (id(info), id(node)) in seen:
+        return
+    seen.add((id(info), id(node)))
+    pairs = [(info, branch) for branch in node.get("anyOf", ())]
+    pairs += [(info, definitions.get(node.get("$ref", "").rpartition("/")[2]))]
+    pairs += [(member, node) for member in getattr(info, "types", ())]
+    for name, child in (
+        ("type", node),
+        ("item_type", node.get("items")),
+        ("value_type", node.get("additionalProperties")),
+    ):
+        pairs += [(getattr(info, name), child)] if hasattr(info, name) else []
+    properties, tag_field = node.get("properties", {}), getattr(info, "tag_field", None)
+    if tag_field is None or properties.get(tag_field) == {"enum": [info.tag]}:
+        pairs += [(field.type, properties.get(field.encode_name)) for field in getattr(info, "fields", ())]
+    format = {"DateTimeType": "date-time", "TimeType": "time"}.get(type(info).__name__)
+    if format and node.get("type") == "string" and node.get("format", "partial-time") == "partial-time":
+        node["format"] = format
+    for pair in pairs:
+        _mark_times(*pair, definitions, seen)
+
+
+def json_schema_of(cls: Any, marks_types: bool = True) -> Any:
     """Return the JSON Schema of a class. Its objects are closed, so that a later version may add properties."""
     try:
-        schema = _pydantic_schema(cls, marks_decimals) if is_pydantic(cls) else msgspec.json.schema(cls)
+        schema = _pydantic_schema(cls, marks_types) if is_pydantic(cls) else msgspec.json.schema(cls)
     except Exception as error:
         raise unsupported(cls, "json_schema", error) from None
     definitions = schema.pop("$defs", {})
+    if marks_types and not is_pydantic(cls):
+        _mark_times(msgspec.inspect.type_info(cls), schema, definitions, set())
     (only,) = schema["allOf"] if list(schema) == ["allOf"] else [schema]
     if list(only) == ["$ref"]:  # Confluent's clients expect the title and properties at the top
         name = only["$ref"].rpartition("/")[2]

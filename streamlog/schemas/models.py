@@ -8,6 +8,7 @@ from contextlib import suppress
 from functools import partial
 from os import PathLike
 from typing import TYPE_CHECKING, Any
+from warnings import warn
 
 import msgspec
 
@@ -86,6 +87,9 @@ class Model:
         reader: Any = self.parsed(registry)
         if (reader.root, reader.named) == (codec.root, codec.named):
             return writer.codec.decode
+        for change in (message.partition(";")[0] for message in reader.warnings(codec)):
+            if "no logical type" in change:
+                warn(f"{change}, but {self.name} reads each value as the type that wrote it", stacklevel=1)
         if problems := reader.problems(codec):
             return _explained(
                 lambda data, start: codec.decode(data, start, reader.for_resolution), problems[0]
@@ -145,7 +149,7 @@ class JsonClass(Model):
             return earlier
 
     def earlier_writer(self, registry: Registry, subject: str) -> Writer | None:
-        unmarked = candidate_of(classes.json_schema_of(self.cls, marks_decimals=False), "JSON", ())
+        unmarked = candidate_of(classes.json_schema_of(self.cls, marks_types=False), "JSON", ())
         with suppress(SchemaNotFoundError):
             if unmarked != self.candidate:
                 return Writer(registry.lookup(subject, unmarked.text, "JSON"), self.parsed(registry).codec())

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
+from warnings import warn
 
-from streamlog.errors import DeserializationError, SerializationError
+from streamlog.errors import AuthorizationError, DeserializationError, SerializationError
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_fault_of_record
 from streamlog.schemas import frames
 from streamlog.schemas.arguments import Candidate
-from streamlog.schemas.decoding import mismatch
+from streamlog.schemas.decoding import Writer, mismatch
 from streamlog.schemas.models import Decode, Model, model_of
-from streamlog.schemas.registry import Registry, check_rules, prefix_of
+from streamlog.schemas.registry import check_rules, prefix_of, registry_of
+from streamlog.schemas.tables import topic_messages
 from streamlog.values.shapes import ANY, TypeShape
 
 if TYPE_CHECKING:
@@ -24,9 +27,9 @@ __all__ = ["Bound", "model_of"]
 class Bound:
     """The implementation of `serde.BoundSerde`. Any thread may use it."""
 
-    def __init__(self, serde: SchemaSerde[Any], registry: Registry, topic: str, is_key: bool) -> None:
-        self._serde, self._registry = serde, registry.for_subject(serde.subject)
-        self._is_key = is_key
+    def __init__(self, serde: SchemaSerde[Any], cluster: Any, topic: str, is_key: bool) -> None:
+        self._serde, self._registry = serde, registry_of(cluster).for_subject(serde.subject)
+        self._cluster, self._topic, self._is_key = cluster, topic, is_key
         self._model: Model | None = serde.model
         self.subject = serde.subject or f"{topic}-{'key' if is_key else 'value'}"
         self.header = frames.header_name(is_key)
@@ -45,7 +48,7 @@ class Bound:
         if self._writing is not None:
             return
         if self._model is None:
-            writer = self._registry.writer(self._registry.get(self.subject))
+            writer = self._latest_writer()
             encode: Callable[[Any], bytes] = writer.codec.encode
         else:
             check_rules(self._registry.latest(self.subject))  # an older version or a new one may lack them
@@ -55,6 +58,22 @@ class Bound:
             encode = self._model.encoder(writer.codec)
         self.shape = writer.codec.shape
         self._writing = prefix_of(writer, self._uses_header), encode
+
+    def _latest_writer(self) -> Writer:
+        """Return the writer of the subject's latest schema. In Protobuf, it has a message that the topic has."""
+        latest, names = self._registry.get(self.subject), list[str]()
+        parsed: Any = self._registry.decoder.parsed(latest)
+        if latest.type == "PROTOBUF" and parsed.has_several_messages:
+            with suppress(AuthorizationError):  # a producer may not be allowed to read
+                names = topic_messages(self._cluster, self._registry, latest, self._topic, self._is_key)
+        first = min(names, key=parsed.indexes_of) if names else None
+        if len(names) > 1:
+            warn(
+                f'{self._topic} has the messages {", ".join(names)}, but "schema" writes only {first}; use '
+                "serde.protobuf(Class) for the others",
+                stacklevel=1,
+            )
+        return self._registry.writer(latest, first)
 
     def _register(self, subject: str, candidate: Candidate) -> RegisteredSchema:
         arguments = subject, candidate.text, candidate.type, candidate.references

@@ -11,16 +11,19 @@ from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
 from functools import cached_property, partial, reduce
-from typing import Any
+from typing import Any, Final
 
 from msgspec.structs import replace
 
 from streamlog.errors.schemas import SchemaNotFoundError
+from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.registry import Registry
 from streamlog.values.shapes import Convert, Field, TypeShape, conversion, either, may_be_versions, widened
 from streamlog.values.spellings import NOT_HELD, first_held, respelling
 from streamlog.values.versions import linked_versions, may_lose_data
+
+_SAMPLE_RECORDS: Final = 1_000
 
 
 class TopicSchema:
@@ -95,6 +98,24 @@ class TopicSchema:
         ]
         shape = reduce(partial(widened, keeps_names=True), later or [self.shape])
         return self._widened(shape, keeps_names=True)
+
+
+def topic_messages(cluster: Any, registry: Registry, schema: Any, topic: str, is_key: bool) -> list[str]:
+    """Return the names of a schema's Protobuf messages that are among the first records of a topic."""
+    if schema.type != "PROTOBUF" or topic not in cluster.topics:
+        return []
+    groups, seen = list[Any](), 0
+    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
+        partitions = [TopicPartition(topic, number) for number in range(len(cluster.topic(topic)))]
+        consumer.assign(partitions)
+        consumer.seek_to_beginning(partitions)
+        while not consumer.at_end and seen < _SAMPLE_RECORDS:
+            for part in consumer.poll_columns(max_records=_SAMPLE_RECORDS):
+                column, seen = part.keys if is_key else part.values, seen + len(part)
+                groups += registry.decoder.writers(column or (), part.headers, is_key)
+    parsed: Any = registry.decoder.parsed(schema)
+    names = {group.writer.codec.descriptor.full_name for group in groups if group.writer.indexes}
+    return sorted(filter(parsed.indexes_of, names))
 
 
 def latest_version(registry: Registry, subject: str) -> int:

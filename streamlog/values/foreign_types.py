@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from typing import Any
+from collections.abc import Callable
+from typing import Any, get_origin
 
 import msgspec
 
@@ -55,3 +56,44 @@ def decode_hook(of_type: Any, value: Any) -> Any:
         # Strict models accept an ISO string for a datetime only if they parse the JSON themselves.
         return of_type.model_validate_json(msgspec.json.encode(value))
     return value  # msgspec raises ValidationError unless it is an instance of the type
+
+
+def storing_defaults(decode: Callable[[Any], Any], of_type: Any) -> Callable[[Any], Any]:
+    """Wrap a msgspec decoder so that the dataclasses in its result store their defaults, other than None.
+
+    msgspec leaves the default of a missing field on the class, and encodes only the attributes of the instance.
+    """
+    defaults: dict[type, dict[str, Any]] = {}
+    nested: dict[type, list[str]] = {}
+
+    def has_classes(info: Any) -> bool:
+        if not hasattr(info, "fields"):
+            parts = [getattr(info, name, None) for name in ("type", "item_type", "value_type")]
+            parts += getattr(info, "types", getattr(info, "item_types", ()))
+            return bool([part for part in parts if part is not None and has_classes(part)])
+        if (cls := get_origin(info.cls) or info.cls) not in nested:
+            nested[cls] = []  # a field may refer to the class itself
+            nested[cls] += [field.name for field in info.fields if has_classes(field.type)]
+            defaults[cls] = {
+                name: field.default
+                for name, field in getattr(cls, "__dataclass_fields__", {}).items()
+                if name in (own.name for own in info.fields)
+                and field.init
+                and getattr(cls, name, None) is field.default is not None
+            }
+        return True
+
+    def complete(value: Any) -> Any:
+        if (cls := type(value)) in nested:
+            for name in defaults[cls]:
+                if name not in value.__dict__:
+                    value.__dict__[name] = defaults[cls][name]
+            for name in nested[cls]:
+                complete(getattr(value, name))
+        elif cls in (list, tuple, set, frozenset, dict):
+            for item in value.values() if cls is dict else value:
+                complete(item)
+        return value
+
+    has_classes(msgspec.inspect.type_info(of_type))
+    return (lambda data: complete(decode(data))) if any(defaults.values()) else decode

@@ -392,6 +392,22 @@ def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
     return record if converters else None
 
 
+def with_defaults(shape: TypeShape) -> Convert | None:
+    """Return the function that adds the defaults of the properties that JSON objects omit, if there are any."""
+    if shape.element is not None:
+        return _each(shape.kind, with_defaults(shape.element))
+    defaults = {field.name: field.default for field in shape.fields if field.default is not None}
+    nested = [(field.name, fill) for field in shape.fields if (fill := with_defaults(field.shape))]
+
+    def record(value: Any) -> Any:
+        if isinstance(value, dict):
+            value = value | {name: default for name, default in defaults.items() if name not in value}
+            value.update({name: fill(value[name]) for name, fill in nested if name in value})
+        return value
+
+    return record if defaults or nested else None
+
+
 def with_floats(value: Any) -> Any:
     """Replace the decimals that `decode_exactly` has created with floats."""
     if isinstance(value, dict):

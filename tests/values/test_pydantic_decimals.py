@@ -19,7 +19,7 @@ class Order(pydantic.BaseModel):
     label: float | str = "none"
 
 
-UNMARKED = json_schema_of(Order, marks_decimals=False)
+UNMARKED = json_schema_of(Order, marks_types=False)
 
 
 @pytest.fixture

@@ -15,6 +15,7 @@ from functools import cached_property
 from io import BytesIO
 from itertools import repeat
 from typing import Any, Final
+from uuid import UUID
 from warnings import warn
 
 from fastavro import parse_schema, schemaless_reader, schemaless_writer
@@ -268,7 +269,18 @@ class AvroSchema(Parsed, Codec):
     @cached_property
     def for_resolution(self) -> Any:
         """The schema as fastavro needs it to read data of other versions."""
-        return _parsed(Nesting(self.root, self._with_valid_defaults, defaults=True).schema)
+        named: Named = {}
+        parsed = _parsed(Nesting(self.root, self._with_valid_defaults, defaults=True).schema, named)
+        for name, definition in named.items():  # fastavro does not apply logical types to a default
+            for field, flat in zip(
+                definition.get("fields", ()), self.named[name].get("fields", ()), strict=False
+            ):
+                if (default := self._default(flat)) is not None:
+                    field["default"] = default
+        for branch in parsed if isinstance(parsed, list) else [parsed]:
+            if isinstance(branch, dict):  # parsing it again would reject those defaults
+                branch.update({"__fastavro_parsed": True, "__named_schemas": named})
+        return parsed
 
     def decode_all(self, column: Sequence[bytes], start: int, is_typed: bool) -> list[Any]:
         if self._bounds.is_needed or self._ambiguous or len(column) < 4:
@@ -321,7 +333,7 @@ class AvroSchema(Parsed, Codec):
             Field(
                 field["name"],
                 self._shape(field["type"], (*enclosing, node), budget),
-                self._default(field),
+                str(default) if isinstance(default := self._default(field), UUID) else default,
                 isinstance(field["type"], list) and "null" in field["type"],
                 tuple(field.get("aliases", ())),
             )
@@ -338,10 +350,9 @@ class AvroSchema(Parsed, Codec):
             value = self._checkers.of(node)(self._checkers.default(node, field["default"]))
             schemaless_writer(buffer, _parsed(Nesting(node, self.named, logical=False).schema), value)
             buffer.seek(0)
-            decoded = schemaless_reader(buffer, _parsed(Nesting(node, self.named).schema), None)
+            return schemaless_reader(buffer, _parsed(Nesting(node, self.named).schema), None)
         except (ValueError, OverflowError):  # another registry has accepted it
             return None
-        return str(decoded) if type(decoded).__name__ == "UUID" else decoded
 
 
 def _without_comments(text: str) -> str:
@@ -351,9 +362,9 @@ def _without_comments(text: str) -> str:
     return _STRING_OR_COMMENT.sub(lambda found: found[1] or re.sub(".", " ", found[0]), text)
 
 
-def _parsed(schema: Any) -> Any:
+def _parsed(schema: Any, named: Named | None = None) -> Any:
     try:
-        return parse_schema(with_valid_symbols(schema))
+        return parse_schema(with_valid_symbols(schema), named)
     except RecursionError:
         raise
     except Exception as error:

@@ -37,6 +37,8 @@ class ProtobufSchema(Parsed):
         except (TypeError, KeyError, ValueError) as error:
             raise invalid(str(error).rpartition("descriptor pool: ")[2]) from None
         remember(self.text, self._proto)
+        messages = self._proto.message_type
+        self.has_several_messages = len(messages) > 1 or any(message.nested_type for message in messages)
         self._codecs: dict[tuple[int, ...], MessageCodec] = {}
 
     def validate(self) -> None:

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from streamlog.errors import SerializationError
 from streamlog.schemas import frames
-from streamlog.schemas.decoding import Group
+from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.registry import Registry
 from streamlog.schemas.tables import TopicSchema
 from streamlog.sql.conversions import CHANGED
@@ -150,13 +150,16 @@ class SchemaValues(ValueDecoder):
         values = part.values or []
         groups, failures = self.registry.decoder.column(values, part.headers, is_typed=True)
         self.note(groups)
+        sources = dict.fromkeys(names, groups)
+        if texts := [name for name in names if any(self._was_text(name, group.writer) for group in groups)]:
+            sources |= dict.fromkeys(texts, self.registry.decoder.column(values, part.headers).groups)
         if len(groups) == 1 and len(groups[0].rows) == len(values):
-            return [self._column(name, groups[0], values, report) for name in names]
+            return [self._column(name, sources[name][0], values, report) for name in names]
         objects = self._objects(values, groups, failures, report)
         columns: list[Sequence[Any]] = []
         for name in names:
             column: list[Any] = [None] * len(values)
-            parts = [(group.rows, self._column(name, group, values, report)) for group in groups]
+            parts = [(group.rows, self._column(name, group, values, report)) for group in sources[name]]
             if objects:
                 given = [item(fields, name) for fields in objects.values()]
                 parts.append(
@@ -170,6 +173,15 @@ class SchemaValues(ValueDecoder):
                     column[row] = value
             columns.append(column)
         return columns
+
+    def _was_text(self, name: str, writer: Writer) -> bool:
+        """Return whether a column is older than the time format of its JSON strings, and so keeps their text."""
+        if writer.schema.type != "JSON" or not self.columns[name].contains("STRING"):
+            return False
+        old, new = self._named.field_named(name), writer.codec.shape.field_named(name)
+        return bool(
+            old and new and new.shape.contains("time", "timestamp") > old.shape.contains("time", "timestamp")
+        )
 
     def note(self, groups: list[Group]) -> None:
         """Look up the topic's schema when the first registered data has been decoded."""
@@ -247,6 +259,8 @@ class SchemaValues(ValueDecoder):
             rows = [{} if value is None else value for value in values] if None in values else values
             column, shape = shapes.field_column(written, wanted, rows), wanted.shape
         is_json = group.writer.schema.type == "JSON"
+        if is_json and not self._is_key and (fill := shapes.with_defaults(shape)):
+            column = list(map(fill, column))
         if not is_json and shape.contains(*_TIMES) and (codec.has_read_raw_values or shape != source):
             given, column = column, [without_raw_times(value, shape) for value in column]
             if failed := [

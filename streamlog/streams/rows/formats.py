@@ -39,7 +39,7 @@ from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.batch import RowBatch, has_none, types_in
 from streamlog.streams.rows.type_tags import SUPPORTED, Tagger
 from streamlog.streams.rows.typedefs import Value
-from streamlog.values.foreign_types import encode_hook, is_pydantic, pydantic_adapter
+from streamlog.values.foreign_types import encode_hook, is_pydantic, pydantic_adapter, storing_defaults
 from streamlog.values.keys import KEY_ENCODER, value_of, written_key
 
 if TYPE_CHECKING:
@@ -186,7 +186,7 @@ class _Json(Format):
             literal: Any = Literal
             try:
                 kind = list[Any] if of_type is None else list[of_type | literal[nonce] | None]
-                self._decode_array = msgspec.json.Decoder(kind).decode
+                self._decode_array = storing_defaults(msgspec.json.Decoder(kind).decode, kind)
             except TypeError:  # the type cannot be in a union with a string
                 pass
 

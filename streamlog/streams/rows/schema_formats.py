@@ -70,7 +70,7 @@ class SchemaFormat(Format):
     def bound(self, topic: str) -> Bound:
         """Return the serde for a topic."""
         if topic not in self._bound:
-            self._bound[topic] = Bound(self.serde, self._registry, topic, self._is_key)
+            self._bound[topic] = Bound(self.serde, self._cluster(), topic, self._is_key)
         return self._bound[topic]
 
     def _decode_one(self, data: bytes) -> Value:

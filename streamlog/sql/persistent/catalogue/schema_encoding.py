@@ -13,11 +13,10 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
 from streamlog.errors import SerializationError
-from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.generating import schema_of
 from streamlog.schemas.registry import check_rules, prefix_of, registry_of
-from streamlog.schemas.tables import TopicSchema
+from streamlog.schemas.tables import TopicSchema, topic_messages
 from streamlog.sql.conversions import MISREAD, makes_nulls, report_nulls
 from streamlog.sql.formats.column_decoders import (
     Report,
@@ -27,7 +26,6 @@ from streamlog.sql.formats.column_decoders import (
     report_losses,
     strings,
 )
-from streamlog.sql.formats.inference import SAMPLE_RECORDS
 from streamlog.sql.formats.schema_values import (
     SchemaValues,
     at_rows,
@@ -95,8 +93,7 @@ class SchemaRows:
         latest = registry.latest(self._subject)
         check_rules(latest)
         if latest is not None and latest.type == self._type:
-            parsed: Any = registry.decoder.parsed(latest)
-            messages = [name for name in self._messages() if parsed.indexes_of(name)]
+            messages = topic_messages(self._cluster, registry, latest, self._topic, self._is_key)
             writers = [registry.writer(latest, name) for name in messages] or [registry.writer(latest)]
             fitting = [writer for writer in writers if self._fits(writer.codec.shape)]
             if len(fitting) > 1:
@@ -122,23 +119,6 @@ class SchemaRows:
                     f"the latest version of {self._subject} has other field numbers for the column {name}; "
                     "declare the stream or table again with CREATE OR REPLACE"
                 )
-
-    def _messages(self) -> list[str]:
-        """Return the names of the Protobuf messages among the first records of the topic."""
-        if self._type != "PROTOBUF" or self._topic not in self._cluster.topics:
-            return []
-        groups, seen = list[Any](), 0
-        with self._cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
-            partitions = [
-                TopicPartition(self._topic, number) for number in range(len(self._cluster.topic(self._topic)))
-            ]
-            consumer.assign(partitions)
-            consumer.seek_to_beginning(partitions)
-            while not consumer.at_end and seen < SAMPLE_RECORDS:
-                for part in consumer.poll_columns(max_records=SAMPLE_RECORDS):
-                    column, seen = part.keys if self._is_key else part.values, seen + len(part)
-                    groups += self._registry.decoder.writers(column or (), part.headers, self._is_key)
-        return sorted({group.writer.codec.descriptor.full_name for group in groups if group.writer.indexes})
 
     @property
     def problem(self) -> str | None:
