@@ -12,6 +12,7 @@ as base64, timestamps as ISO 8601, numbers at full precision, and non-finite num
 from __future__ import annotations
 
 import re
+import struct
 from base64 import b64decode
 from collections.abc import Callable
 from contextlib import suppress
@@ -106,7 +107,11 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return _uuid
     if isinstance(kind, sa.String):
         is_bounded = kind.length is not None and dialect != "sqlite"
-        return partial(_bounded_text, kind.length) if is_bounded else _text
+        return (
+            partial(_bounded_text, kind.length, isinstance(kind, (sa.CHAR, sa.NCHAR)))
+            if is_bounded
+            else _text
+        )
     if isinstance(kind, sa.Boolean):
         return _boolean
     if is_number_type(sa, kind):
@@ -226,9 +231,9 @@ def _text(value: Any) -> str:
     return value if isinstance(value, str) else json_text(value)
 
 
-def _bounded_text(length: int, value: Any) -> str:
+def _bounded_text(length: int, is_padded: bool, value: Any) -> str:
     text = _text(value)
-    if len(text) > length and text[length:].strip(" "):  # SQL discards excess trailing spaces
+    if len(text.rstrip(" ") if is_padded else text) > length:  # SQL would discard excess trailing spaces
         raise ValueError
     return text
 
@@ -298,7 +303,7 @@ def _number_converter(sa: Any, kind: Any, dialect: str) -> Converter:
     if not isinstance(kind, sa.Float):
         return _decimal
     if type(kind).__name__ in ("REAL", "FLOAT"):
-        return _single if dialect == "postgresql" else _decimal
+        return _single if dialect == "postgresql" else _mysql_single
     return partial(_double, dialect == "postgresql")
 
 
@@ -342,6 +347,14 @@ def _double(holds_nan: bool, value: Any) -> float:
 
 def _single(value: Any) -> str:
     return str(_decimal(value))  # a string takes the column's type, so a key compares equal after rounding
+
+
+def _mysql_single(value: Any) -> Any:
+    """Round to single precision, because MySQL compares a FLOAT key with its parameter as doubles."""
+    try:
+        return struct.unpack("<f", struct.pack("<f", _decimal(value)))[0]
+    except (OverflowError, struct.error):
+        raise ValueError from None
 
 
 def _fixed(context: Context, unit: Decimal, holds_nan: bool, value: Any) -> Decimal:

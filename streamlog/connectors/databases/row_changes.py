@@ -42,7 +42,7 @@ def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None) 
     """Return the change that an entry makes to a row. Raise `ValueError` if its new key does not fit."""
     if entry.fields is not None:
         is_complete = row.keys() >= target.required
-        operation = INSERT if key is None else UPSERT if is_complete and not target.computed_keys else MERGE
+        operation = INSERT if key is None else UPSERT if is_complete and target.allows_upsert else MERGE
         if not is_complete and target.keys and entry.is_partial:
             operation = UPDATE
         return Change(entry.record, target, operation, row, key)

@@ -283,10 +283,10 @@ def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:
     for name in target.keys:
         if row.get(name) is None:
             row[name] = key.get(name)
-            if row[name] is None:
-                raise ValueError(f"the record has no value for {name}, which identifies {target.rows_name}")
         elif key.get(name) not in (None, row[name]):
             differing[name] = key[name]
+    if missing := ", ".join(name for name in target.keys if row[name] is None):
+        raise ValueError(f"the record has no value for {missing}, which identifies {target.rows_name}")
     return differing
 
 

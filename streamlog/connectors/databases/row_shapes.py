@@ -175,6 +175,7 @@ def shape_of(
         is_checked = isinstance(column.type, (sa.DateTime, sa.Date, sa.Time)) or (
             kind is Decimal and column.type.scale is not None
         )
+        is_checked |= bool(getattr(column.type, "length", None))
         check = _json_or_null if kind is msgspec.Raw else convert if is_checked else None
         is_nullable = column.nullable and name not in keys
         fields.append(Field(name, kind, is_nullable, is_nullable and column.server_default is None, check))

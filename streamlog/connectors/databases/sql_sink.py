@@ -423,7 +423,7 @@ class SqlSink:
 
 def _marker(target: Target) -> str:
     """Return the row of the offsets table which records that a table is identified by fields."""
-    return f"fields identify {target.table.fullname}({','.join(sorted(target.keys))})"
+    return f"fields identify {'.'.join(filter(None, target.name))}({','.join(sorted(target.keys))})"
 
 
 def _is_reserved(table: str) -> bool:

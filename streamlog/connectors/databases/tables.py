@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -68,6 +69,14 @@ _MARIADB_CHECKS: Final = (
     "SELECT check_clause FROM information_schema.check_constraints "
     "WHERE constraint_schema = COALESCE(:schema, DATABASE()) AND table_name = :name"
 )
+_MYSQL_COLUMNS: Final = (
+    "SELECT column_name, is_nullable = 'YES', column_default <> 'NULL' FROM information_schema.columns "
+    "WHERE table_schema = COALESCE(:schema, DATABASE()) AND table_name = :name"
+)
+_POSTGRESQL_WRITE_RULES: Final = (
+    "SELECT 1 FROM pg_rewrite WHERE ev_class = CAST(:qualified AS regclass) AND ev_type IN ('2', '3')"
+)
+_NULL_DEFAULT: Final = re.compile(r'\(*NULL(::[a-z_ ."]+|[\d(),\[\]])*', re.IGNORECASE)
 _TRANSACTIONAL_ENGINES: Final = ("innodb", "rocksdb", "ndbcluster")
 
 
@@ -100,6 +109,11 @@ class Target:
         """
         sa = database.sa
         self.name = name
+        if database.dialect == "sqlite":  # it ignores case, but a part of SQLAlchemy's reflection does not
+            stored = {
+                database.folded(one): one for one in sa.inspect(connection).get_table_names(name.schema)
+            }
+            name = name._replace(name=stored.get(database.folded(name.name), name.name))
         self.table = table = sa.Table(
             name.name, sa.MetaData(), schema=name.schema, autoload_with=connection, resolve_fks=False
         )
@@ -122,11 +136,9 @@ class Target:
         self.is_inferred = has_marker(table, INFERRED)
         """Whether the sink chose the column types."""
         self.domains = {column.name for column in table.columns if hasattr(column.type, "data_type")}
-        self._ignores_case = database.dialect != "postgresql"
-        """Whether two columns cannot differ in case alone."""
         self._fold = database.folded
         self._by_case: dict[str, str | None] = {}
-        for column in self.types if self._ignores_case or not self.is_inferred else ():
+        for column in self.types if database.dialect != "postgresql" or not self.is_inferred else ():
             self._by_case[self._fold(column)] = None if self._fold(column) in self._by_case else column
         self._by_lower = {name.lower(): name for name in self.types if database.dialect == "sqlite"}
         """SQLite itself ignores the case of ASCII letters only."""
@@ -147,6 +159,10 @@ class Target:
         self.allows_copy = database.dialect == "postgresql" and not connection.scalar(
             sa.text("SELECT row_security_active(CAST(:qualified AS regclass))"), names
         )
+        has_rules = database.dialect == "postgresql" and connection.scalar(
+            sa.text(_POSTGRESQL_WRITE_RULES), names
+        )
+        self.allows_upsert = not self.computed_keys and not has_rules  # a rule forbids ON CONFLICT
         self._prepare_columns(database, widened or {})
         self.has_quoted_keys = False
         kind = self.types[self.keys[0]] if len(self.keys) == 1 else None
@@ -158,7 +174,7 @@ class Target:
             self.has_quoted_keys = bool(connection.scalar(sa.select(1).where(text.like('"%')).limit(1)))
 
     def _correct_types(self, database: Database, connection: Any, names: Fields) -> None:
-        """Read what SQLAlchemy does not reflect about the column types."""
+        """Read what SQLAlchemy does not reflect about the columns."""
         sa, dialect = database.sa, database.engine.dialect
         if database.dialect == "sqlite":  # it reads an unknown type, such as UUID, as NUMERIC
             self._rowid = connection.scalar(sa.text(_SQLITE_ROWID), names)
@@ -169,6 +185,11 @@ class Target:
                     if may_be_untyped and connection.scalar(sa.text(_SQLITE_IS_STRICT), names):
                         self.types[name] = self.table.columns[name].type = sa.types.NullType()
         if database.dialect == "mysql":
+            for name, is_nullable, has_default in connection.execute(sa.text(_MYSQL_COLUMNS), names):
+                if (column := self.table.columns.get(name)) is not None:
+                    column.nullable = bool(is_nullable)
+                    if has_default and column.server_default is None:
+                        column.server_default = sa.FetchedValue()
             default = self.table.kwargs.get(f"{dialect.name}_default charset")
             for kind in self.types.values():
                 if isinstance(kind, sa.String):
@@ -228,6 +249,8 @@ class Target:
         sa, table = database.sa, self.table
         for column in table.columns:
             column.nullable |= column.name == self._rowid  # or SQLAlchemy warns of an insert that omits it
+            if _NULL_DEFAULT.fullmatch(str(getattr(column.server_default, "arg", ""))):
+                column.server_default = None
             column.type = _encoded_type(sa, column.type)
             if isinstance(column.type, sa.JSON):
                 column.type.none_as_null = True  # store a missing field as SQL NULL, not JSON null
@@ -273,7 +296,7 @@ class Target:
             str(column.name) for column in writable if not column.nullable and column.server_default is None
         }.difference(self._generated)
         """The columns without which a row cannot be inserted."""
-        is_loadable = self.allows_copy and not self.computed_keys
+        is_loadable = self.allows_copy and (self.allows_upsert or not self.keys)
         self.shape = shape_of(sa, table, self.keys, self.converters) if is_loadable else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
@@ -291,8 +314,8 @@ class Target:
         return renamed
 
     def has_column(self, name: str) -> bool:
-        """Return whether the table has this column, or one that prevents adding it."""
-        return name in self.types or (self._ignores_case and self._fold(name) in self._by_case)
+        """Return whether the table has this column, or one that matches it in another case."""
+        return name in self.types or self._by_case.get(self._fold(name)) is not None
 
     def has_columns_for(self, entries: Iterable[RowEntry]) -> bool:
         """Return whether the table has a column for every non-null field."""

@@ -316,3 +316,41 @@ def test_field_matches_a_column_in_another_case_beyond_ascii(cluster, url: str) 
     send(cluster, "t", ('{"é":1}'.encode(), {"änderung": 2}))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t") == [(1, 2)]
+
+
+def test_sqlite_table_in_another_case_keeps_its_primary_key(cluster, tmp_path) -> None:
+    path = f"sqlite:///{tmp_path}/a.db"
+    run(
+        path,
+        "CREATE TABLE T (id INTEGER PRIMARY KEY, n INT, g INT AS (n * 2))",
+        "INSERT INTO T VALUES (1, 1), (2, 1)",
+    )
+    send(cluster, "t", (b"1", {"id": 1, "n": 2}), (b"2", None))
+    export(cluster, path, "t")
+    assert run(path, "SELECT * FROM t") == [(1, 2, 4)]
+
+
+def test_default_of_null_is_no_default(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, a VARCHAR(9) DEFAULT NULL, b NUMERIC(5, 2) DEFAULT (null), "
+        "c VARCHAR(9) DEFAULT 'NULL')",
+        "INSERT INTO t VALUES (1, 'old', 1, 'old')",
+    )
+    send(cluster, "t", (b"1", {"id": 1}))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t") == [(1, None, None, "old")]
+
+
+def test_two_fields_for_one_column_reject_only_their_record(cluster, url: str) -> None:
+    run(url, 'CREATE TABLE t (id INT PRIMARY KEY, "Name" TEXT)')
+    send(cluster, "t", (b"1", {"name": "a"}), (b"2", {"name": "a", "Name": "b"}), (b"3", {"NAME": "c"}))
+    assert rejected(cluster, url) == [b"2"]
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, "a"), (3, "c")]
+
+
+def test_error_names_all_missing_key_columns(cluster, url: str, caplog) -> None:
+    run(url, "CREATE TABLE t (id INT, day INT, PRIMARY KEY (id, day))")
+    send(cluster, "t", (b"1", None))
+    assert rejected(cluster, url) == [b"1"]
+    assert "no value for id, day," in caplog.text

@@ -73,6 +73,21 @@ def test_key_is_rounded_for_tombstones_as_it_is_for_inserts(cluster, url: str) -
     assert run(url, "SELECT n FROM t") == [(2,)]
 
 
+def test_tombstone_matches_a_single_precision_key(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id FLOAT(24) PRIMARY KEY, n INT)")
+    send(cluster, "t", (b"0.1", {"n": 1}), (b"0.2", {"n": 2}), (b"0.1", None), (None, {"id": 1e39}))
+    assert rejected(cluster, url, max_poll_records=2) == [None]
+    assert run(url, "SELECT n FROM t") == [(2,)]
+
+
+@pytest.mark.parametrize("count", [1, 60])  # the second is a bulk load
+def test_trailing_spaces_are_not_cut_from_a_varchar(cluster, url: str, count: int) -> None:
+    run(url, "CREATE TABLE t (v VARCHAR(3), c CHAR(3))")
+    send(cluster, "t", *[(None, {"v": "ab ", "c": "abc  "})] * count, (None, {"v": "xyz  ", "c": "abc"}))
+    assert rejected(cluster, url) == [None]
+    assert run(url, "SELECT v, c FROM t") == [("ab ", "abc")] * count
+
+
 def test_delete_cascades_before_a_later_write(cluster, url: str) -> None:
     run(
         url,
@@ -478,3 +493,31 @@ def test_record_without_a_required_column_cannot_change_an_identity(cluster, url
     run(url, "INSERT INTO t (a) VALUES (1), (2)")
     send(cluster, "t", (b"1", {"n": 1}), (b"2", {"n": 5}), (b"3", {}))
     assert rejected(cluster, url) == [b"2", b"3"]
+
+
+@only_mariadb
+def test_omitted_column_keeps_a_default_of_any_form(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, a BIT(1) DEFAULT b'1', b TEXT DEFAULT concat('x', id), "
+        "c INT INVISIBLE DEFAULT 3, d TEXT COMPRESSED DEFAULT 'x', e INT INVISIBLE)",
+        "INSERT INTO t (id, c, e) VALUES (1, 4, 5)",
+    )
+    send(cluster, "t", (b"1", {"id": 1}), (b"2", {"id": 2}))
+    export(cluster, url, "t")
+    rows = run(url, "SELECT a + 0, b, c, d, e FROM t ORDER BY id")
+    assert rows == [(1, "x1", 4, "x", None), (1, "x2", 3, "x", None)]
+
+
+@only_postgresql
+def test_table_with_a_rule_is_updated(cluster, url: str) -> None:
+    run(
+        url,
+        "CREATE TABLE t (id INT PRIMARY KEY, n INT)",
+        "INSERT INTO t VALUES (7, 0)",
+        "CREATE TABLE audit (id INT)",
+        "CREATE RULE r AS ON UPDATE TO t DO ALSO INSERT INTO audit VALUES (new.id)",
+    )
+    send(cluster, "t", *((b"%d" % id, {"id": id, "n": 1}) for id in range(60)))  # enough for a bulk load
+    export(cluster, url, "t")
+    assert run(url, "SELECT sum(n), (SELECT id FROM audit) FROM t") == [(60, 7)]
