@@ -9,7 +9,9 @@ import msgspec
 
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
+from streamlog.connectors.databases.sqlite_keys import as_integer
 from streamlog.connectors.running.schema_headers import (
+    KEY_INTEGERS,
     SCHEMA_HEADERS,
     key_spellings,
     key_versions,
@@ -57,6 +59,12 @@ class RowEntry(msgspec.Struct, gc=False):
         if versions is None or self.table is not None:
             return [self.key] if isinstance(self.key, dict) else []
         return [DECODER.decode(spelling) for spelling in reversed(versions.spellings)]
+
+    def has_integer_key(self, column: str) -> bool:
+        """Return whether the key's schema gives this key column an integer. A transform may have replaced it."""
+        name, value = (column, self.key.get(column)) if isinstance(self.key, dict) else ("", self.key)
+        names = DECODER.decode(dict(self.record.headers).get(KEY_INTEGERS) or b"[]")
+        return name in names and type(as_integer(value)) is int
 
     @property
     def truncates(self) -> bool:

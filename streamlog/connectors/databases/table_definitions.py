@@ -162,13 +162,11 @@ class TableDefinitions:
         sa, keys = self._sa, self._primary_key(entries)
         spellings = {self._spelling(key): key for key in keys}
         types = {spellings.get(self._spelling(column), column): kind for column, kind in types.items()}
+        for key in keys:
+            found = {entry.has_integer_key(key) for entry in entries if entry.key}
+            types.setdefault(key, sa.BigInteger() if found == {True} else sa.Text())
         parts = [
-            sa.Column(
-                key,
-                self.key_type(types.get(key, sa.Text()), len(keys)),
-                primary_key=True,
-                autoincrement=False,
-            )
+            sa.Column(key, self.key_type(types[key], len(keys)), primary_key=True, autoincrement=False)
             for key in keys
         ]
         parts += [sa.Column(column, kind) for column, kind in types.items() if column not in keys]

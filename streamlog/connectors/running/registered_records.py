@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.connectors.running.schema_headers import (
+    KEY_INTEGERS,
     VALUE_SCHEMA,
     KeyVersions,
     ValueSchema,
@@ -54,7 +55,7 @@ def decoded_records(
     registry, converted = registry_of(cluster), list(records)
     for writer, rows, keys in registry.decoded(records, is_key=True).groups:
         converters = {
-            topic: _key_converter(registry, writer, topic, scales)
+            topic: _key_converter(registry, writer, topic, reads, scales)
             for topic in {records[row].topic for row in rows}
         }
         for topic in converters if _has_free_times(writer) else ():
@@ -88,7 +89,7 @@ def _with_headers(record: Record, headers: Headers) -> Record:
 
 
 def _key_converter(
-    registry: Registry, writer: Writer, topic: str, scales: KeyScales
+    registry: Registry, writer: Writer, topic: str, reads: str, scales: KeyScales
 ) -> Callable[[Record, Any], Record]:
     """Return a function that replaces a record's key, given its decoded value."""
     (own, shapes), is_json = key_shapes(registry, writer, topic), writer.schema.type == "JSON"
@@ -97,6 +98,7 @@ def _key_converter(
     routes = [(shape, respelling(own, shape, has_free_scales)) for shape in shapes]
     has_free_times = _has_free_times(writer)
     is_text_or_bytes = {"string", "bytes"} <= {shape.kind for shape in shapes} and not is_json
+    headers = _integer_headers(shapes) if reads == "columns" else ()
 
     def versions(key: Any, text: str) -> KeyVersions:
         found = KeyVersions([])
@@ -111,7 +113,7 @@ def _key_converter(
 
     def convert(record: Record, key: Any) -> Record:
         data = key.encode() if isinstance(key, str) else json_of(writer, key, record, True)
-        record, text = with_data(record, data, True), data.decode()
+        record, text = _with_headers(with_data(record, data, True), headers), data.decode()
         times = (
             scales.other_times(topic, LOSSLESS.decode(data) if isinstance(key, dict) else key, own)
             if has_free_times
@@ -133,6 +135,13 @@ def _key_converter(
         return with_key_versions(record, data, found)
 
     return convert
+
+
+def _integer_headers(shapes: list[TypeShape]) -> Headers:
+    kinds = [(field.name, field.shape.kind) for shape in shapes for field in shape.fields]
+    kinds += [("", shape.kind) for shape in shapes]
+    names = {name for name, _ in kinds} - {name for name, kind in kinds if kind not in ("int", "long")}
+    return ((KEY_INTEGERS, msgspec.json.encode(sorted(names))),) if names else ()
 
 
 def _bare(key: str | bytes) -> str:

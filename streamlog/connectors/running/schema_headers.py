@@ -13,7 +13,9 @@ from streamlog.values.shapes import TypeShape
 
 VALUE_SCHEMA: Final = "streamlog.value-schema"
 KEY_VERSIONS: Final = "streamlog.key-versions"
-SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS)
+KEY_INTEGERS: Final = "streamlog.key-integers"
+"""A JSON array of the key's fields that are integers in all versions. An empty name is the key itself."""
+SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_INTEGERS)
 
 
 class ValueSchema(msgspec.Struct, frozen=True):
