@@ -98,6 +98,26 @@ class RowIdentity:
         refused = [(entry.record, errors[id(entry)]) for entry in entries if id(entry) in errors]
         return Identified(changes, refused, is_by_fields)
 
+    def without_outdated(self, found: Identified, moved: dict[int, bool]) -> list[Change]:
+        """Warn of the result of `MovedKeys.find`, and omit the changes that would overwrite a newer record."""
+        changes = []
+        for change in found.changes:
+            if change.key is not None and id(change.record) in moved:
+                self._warn(
+                    change.target,
+                    "moved",
+                    f"a key of topic {change.record.topic!r} has records in several partitions, which have no "
+                    f"common order, so {change.target.rows_name} may be outdated or deleted ones may reappear. "
+                    "To correct a row, send its latest record again",
+                )
+                is_by_key = (
+                    not found.is_by_fields and (change.target.table.fullname, "unfit") not in self._warned
+                )
+                if is_by_key and moved[id(change.record)]:
+                    continue
+            changes.append(change)
+        return changes
+
     def has_contradicting_row(self, target: Target, entries: list[RowEntry]) -> bool:
         """Return whether the table has the row of an entry whose fields contradict its key, and warn if so."""
         if self._is_record_key(target):

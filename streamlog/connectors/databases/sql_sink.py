@@ -32,6 +32,7 @@ import msgspec
 
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
 from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
+from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, net_changes
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
@@ -89,6 +90,7 @@ class SqlSink:
         self._targets: dict[str, Target] = {}
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
+        self._moved_keys = MovedKeys()
         self._has_warned = False
         self._has_checked_keys = False
         sa = database.sa
@@ -103,6 +105,7 @@ class SqlSink:
 
     def close(self) -> None:
         """Close the connections. They are reopened on demand."""
+        self._moved_keys = MovedKeys()
         self._database.close()
 
     def positions(self) -> Mapping[str, int]:
@@ -169,10 +172,19 @@ class SqlSink:
         return self._write(records, positions, may_wait=True)
 
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
-        if self._bulk_load(records, positions):
-            return True
-        positions = dict(positions)
-        changes = self._changes(records, positions)
+        moved = self._moved_keys.find(records)
+        if moved or not self._bulk_load(records, positions):
+            positions = dict(positions)
+            if not self._write_changes(
+                records, self._changes(records, positions, moved), positions, may_wait
+            ):
+                return False
+        self._moved_keys.on_written()
+        return True
+
+    def _write_changes(
+        self, records: list[Record], changes: list[Change], positions: Mapping[str, int], may_wait: bool
+    ) -> bool:
         try:
             self._apply(changes, positions)
             return True
@@ -189,7 +201,9 @@ class SqlSink:
 
     # -- records to changes ----------------------------------------------------------------------------------
 
-    def _changes(self, records: list[Record], positions: dict[str, int]) -> list[Change]:
+    def _changes(
+        self, records: list[Record], positions: dict[str, int], moved: dict[int, bool]
+    ) -> list[Change]:
         """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits.
 
         The marker of each table that the changes cause to be identified by fields is added to `positions`.
@@ -202,7 +216,7 @@ class SqlSink:
                 refused += [(entry.record, error) for entry in entries]
             else:
                 found = self._table_changes(name, entries)
-                changes += found.changes
+                changes += self._identity.without_outdated(found, moved) if moved else found.changes
                 refused += found.refused
                 if found.is_by_fields and (marker := _marker(self._targets[name])) not in self._positions:
                     positions[marker] = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import time
 from datetime import datetime, timezone
 from decimal import Decimal
 from uuid import UUID
@@ -160,3 +161,31 @@ def test_integer_key_has_an_integer_column(cluster, url: str, schema: str) -> No
     send(cluster, "t", *[(key, {"n": 1}) for key in keys], (keys[1], None))
     export(cluster, url, "t")
     assert sorted(run(url, "SELECT * FROM t")) == [(0, 1), (10, 1)]
+
+
+@pytest.mark.parametrize(("newer", "batch"), [(0, 2), (1, 2), (0, 200), (1, 200)])
+def test_newest_record_of_a_key_in_two_partitions_wins(cluster, url: str, caplog, newer, batch) -> None:
+    old, new, default = KEY_VERSIONS["avro"]
+    now_ms = time.time_ns() // 10**6
+    cluster.create_topic("t", partitions=2)
+    with cluster.producer(value_serializer="json") as producer:
+        for id, value in ((1, {"n": 2}), (2, None)):
+            key = encoded(cluster, "t-key", old, {"id": id})
+            producer.send("t", {"n": 1}, key, partition=1 - newer, timestamp=now_ms - 1)
+            key = encoded(cluster, "t-key", new, {"id": id, "region": default})
+            producer.send("t", value, key, partition=newer, timestamp=now_ms)
+    export(cluster, url, "t", max_poll_records=batch)
+    assert run(url, "SELECT id, n FROM t") == [(1, 2)]
+    assert caplog.text.count("several partitions") == 1
+
+
+@pytest.mark.parametrize("constraint", ["", "PRIMARY KEY"])
+def test_older_record_is_kept_if_its_key_does_not_identify_a_row(cluster, url: str, constraint) -> None:
+    run(url, f"CREATE TABLE t (id INT {constraint})")
+    now_ms = time.time_ns() // 10**6
+    cluster.create_topic("t", partitions=3)
+    with cluster.producer(value_serializer="json") as producer:
+        for id in range(3):
+            producer.send("t", {"id": id}, b"7", partition=id, timestamp=now_ms + id % 2)
+    export(cluster, url, "t")
+    assert run(url, "SELECT count(*) FROM t") == [(3,)]
