@@ -88,6 +88,15 @@ def resolve(database: Database, connection: Any, name: str, source: NameSource) 
     return parts if exists or (has_schema and source is not NameSource.TOPIC) else whole
 
 
+def stored_name(database: Database, connection: Any, table: TableName) -> TableName:
+    """Return a table's name as it was declared. SQLite ignores case, but SQLAlchemy's reflection does not."""
+    names = (
+        database.sa.inspect(connection).get_table_names(table.schema) if database.dialect == "sqlite" else []
+    )
+    matches = (name for name in names if database.folded(name) == database.folded(table.name))
+    return table._replace(name=next(matches, table.name))
+
+
 def _may_qualify(database: Database, parts: TableName, source: NameSource) -> bool:
     """Return whether a name may select a schema. Records and topics stay within the URL's destination.
 

@@ -29,7 +29,7 @@ from streamlog.connectors.databases.sqlite_keys import (
     temporal_text,
     untyped_spellings,
 )
-from streamlog.connectors.databases.table_names import TableName
+from streamlog.connectors.databases.table_names import TableName, stored_name
 from streamlog.errors import ConnectorError
 
 INFERRED: Final = "streamlog_inferred_types"
@@ -109,11 +109,7 @@ class Target:
         """
         sa = database.sa
         self.name = name
-        if database.dialect == "sqlite":  # it ignores case, but a part of SQLAlchemy's reflection does not
-            stored = {
-                database.folded(one): one for one in sa.inspect(connection).get_table_names(name.schema)
-            }
-            name = name._replace(name=stored.get(database.folded(name.name), name.name))
+        name = stored_name(database, connection, name)
         self.table = table = sa.Table(
             name.name, sa.MetaData(), schema=name.schema, autoload_with=connection, resolve_fks=False
         )
