@@ -22,7 +22,14 @@ from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
 from streamlog.streams.steps.evaluation import computed, elements_of
-from streamlog.streams.steps.joins.join_keys import aligned, guarded
+from streamlog.streams.steps.joins.join_keys import (
+    aligned,
+    guard_merge,
+    guarded,
+    in_format,
+    merged_format,
+    with_new_keys,
+)
 
 if TYPE_CHECKING:
     from streamlog.streams.grouped import Grouped
@@ -210,12 +217,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             if with_key and stream.key_format.base.is_compared:
                 self.key_format.check_copies(rows, results)
             numbers.check(results)
-            rows = rows.with_keys(written_keys(results))
-            if rows.headers and uses_registry(self.key_format):
-                from streamlog.schemas.frames import KEY_HEADER, without_header
-
-                rows.headers = [without_header(own, KEY_HEADER) for own in rows.headers]
-            return rows
+            return with_new_keys(rows, written_keys(results), self.key_format)
 
         stream = self._column_step(
             "rekey",
@@ -343,15 +345,18 @@ class Stream(SuggestsNames, Generic[K, V]):
                     value=repr(other)[:80],
                     allowed="streams",
                 )
-        nodes = [self.node, *(other.node for other in others)]
+        key_format = merged_format([stream.key_format for stream in (self, *others)])
+        streams = [in_format(stream, key_format) for stream in (self, *others)]
+        nodes = [stream.node for stream in streams]
 
         def open(task: Task) -> Operate:
             return lambda *inputs: merged([rows for rows in inputs if rows is not None and len(rows)])
 
         node = self.program.add(Node("merge", nodes, open, asks=[VALUES], passes=ALL, is_by_row=True))
         is_same = all(other.value_format is self.value_format for other in others)
-        is_moved = self.is_moved or any(other.is_moved for other in others)
-        return self.program.stream(node, self.key_format, self.value_format if is_same else None, is_moved)
+        is_moved = any(stream.is_moved for stream in streams)
+        guard_merge(node, self.program, [stream.key_format for stream in streams], key_format)
+        return self.program.stream(node, key_format, self.value_format if is_same else None, is_moved)
 
     def split(
         self, branches: Mapping[str, Callable[[V], object]], otherwise: str | None = None

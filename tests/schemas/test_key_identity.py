@@ -3,13 +3,14 @@
 import json
 from datetime import date, datetime, time, timezone
 from decimal import Decimal
+from operator import add
 from uuid import UUID
 
 import pytest
 
 from streamlog import Streams, col, serde
 from streamlog.errors import ConfigError, SqlError
-from tests.schemas.samples import ID, record
+from tests.schemas.samples import ID, field, record
 
 NUMBERS = [7, 55, 12345678, 2**63 - 1]
 FORMATS = {"int64": "int64", "msgpack": "msgpack", "json": "json", "avro": serde.avro(int)}
@@ -75,9 +76,10 @@ def test_registered_keys_are_read_by_steps_and_stores(cluster, id_in):
     write(cluster, "clicks", serde.avro(str, id_in=id_in), [("ann", 1), ("bob", 1), ("ann", 1)])
     app, seen = Streams(cluster, "site"), []
     clicks = app.stream("clicks", key="schema", value="json")
-    clicks.peek(lambda key, _: seen.append(key), with_key=True).group_by_key().count("n")
+    clicks.peek(lambda key, _: seen.append(key), with_key=True).group_by_key().count("n").to("out")
     app.run(stop_at_end=True)
     assert sorted(seen) == ["ann", "ann", "bob"]
+    assert keys_in(cluster, "out", "schema") == {"ann", "bob"}
     assert (dict(app.store("n").items()), app.store("n")["ann"]) == ({"ann": 2, "bob": 1}, 2)
 
 
@@ -235,3 +237,104 @@ def test_arrow_warns_if_it_rounds_an_integer(cluster):
     write(cluster, "t", "str", [("k", {"ids": [number]}) for number in (2**53 + 1, 2**63 + 1)])
     with pytest.warns(UserWarning, match="rounds the integer"):
         cluster.topic("t").to_arrow()
+
+
+IN_PREFIX, IN_HEADER = serde.avro(str), serde.avro(str, id_in="header")
+NAMES = ["ann", "bob", "eve", "joe"]
+
+
+def named(cluster, app, topic, format):
+    """Write one record for each name, and return the topic's stream."""
+    write(cluster, topic, format, [(name, 1) for name in NAMES])
+    return app.stream(topic, key=format, value="json")
+
+
+def keys_in(cluster, topic, format):
+    with cluster.consumer(key_deserializer=format, stop_at_end=True) as consumer:
+        consumer.assign([partition.topic_partition for partition in cluster.topic(topic)])
+        return {one.key for one in consumer}
+
+
+@pytest.mark.parametrize(
+    ("options", "formats"),
+    [
+        ("key_format='AVRO'", [serde.avro(record(field("id", type))) for type in ("int", "long")]),
+        (
+            "key_format='JSON'",
+            [serde.Serde(lambda key, text=text: text % key["id"], bytes) for text in (b"%d", b" %d")],
+        ),
+    ],
+)
+def test_copy_of_a_table_has_the_latest_spelling_of_each_key(cluster, options, formats):
+    cluster.create_topic("t", partitions=2)
+    for version, format in enumerate(formats):
+        with cluster.producer(key_serializer=format, value_serializer="json") as producer:
+            for id in range(4):
+                value = None if version and id > 1 else {"n": version}
+                producer.send("t", value, {"id": id}, partition=(id + version) % 2, timestamp=1_000 + version)
+    cluster.sql(f"CREATE TABLE t (id BIGINT PRIMARY KEY, n INT) WITH ({options})")
+    cluster.sql("CREATE TABLE copied WITH (partitions=1) AS SELECT * FROM t")
+    assert sorted(map(tuple, cluster.sql("SELECT * FROM copied"))) == [(0, 1), (1, 1)]
+
+
+@pytest.mark.parametrize("kind", ["table", "global_table"])
+@pytest.mark.parametrize("formats", [(IN_HEADER, IN_PREFIX), (IN_PREFIX, IN_HEADER)])
+def test_join_of_ids_in_headers_and_prefixes_is_an_error_with_a_remedy(cluster, formats, kind):
+    write(cluster, "customers", formats[0], [(name, 1) for name in NAMES])
+    app = Streams(cluster, "rejected")
+    named(cluster, app, "orders", formats[1]).join(getattr(app, kind)("customers", key="schema")).to("none")
+    with pytest.raises(ConfigError, match=r"can never match.*in a header"):
+        app.run(stop_at_end=True)
+    app = Streams(cluster, "rekeyed")
+    orders = app.stream("orders", key="schema").rekey(lambda key, _: key, "json", with_key=True)
+    orders.join(getattr(app, kind)("customers", key="schema")).to("out")
+    app.run(stop_at_end=True)
+    assert keys_in(cluster, "out", "schema") == set(NAMES)
+
+
+def test_ids_in_headers_and_prefixes_of_one_topic_cause_a_warning(cluster, caplog):
+    app = Streams(cluster, "site")
+    write(cluster, "clicks", IN_HEADER, [(name, 1) for name in NAMES])
+    named(cluster, app, "clicks", IN_PREFIX).group_by_key().count().to("out")
+    app.run(stop_at_end=True)
+    assert caplog.text.count("both in headers and in prefixes") == 1
+    assert keys_in(cluster, "out", "schema") == set(NAMES)
+
+
+def test_converted_keys_lose_the_header_of_their_schema(cluster):
+    write(cluster, "customers", "str", [(name, 1) for name in NAMES])
+    app = Streams(cluster, "shop")
+    named(cluster, app, "orders", IN_HEADER).join(app.table("customers", key="str")).to("out")
+    app.run(stop_at_end=True)
+    found = [(one.key.decode(), one.headers) for part in cluster.topic("out") for one in part.read()]
+    assert sorted(found) == [(name, ()) for name in NAMES]
+
+
+@pytest.mark.parametrize(
+    "formats", [("str", IN_HEADER), (IN_HEADER, "str"), (IN_PREFIX, "msgpack"), (IN_HEADER, IN_HEADER)]
+)
+def test_merge_and_cogroup_compare_keys_by_value(cluster, formats):
+    app = Streams(cluster, "site")
+    web, shop = named(cluster, app, "web", formats[0]), named(cluster, app, "shop", formats[1])
+    web.merge(shop).group_by_key().count("merged").to("out")
+    web.group_by_key().cogroup(add, (shop.group_by_key(), add), initial=int, store="cogrouped")
+    web.merge(shop).to("unchanged")
+    app.run(stop_at_end=True)
+    assert (
+        dict(app.store("merged").items()) == dict(app.store("cogrouped").items()) == dict.fromkeys(NAMES, 2)
+    )
+    assert keys_in(cluster, "out", formats[0]) == set(NAMES)
+    assert keys_in(cluster, "unchanged", None) == keys_in(cluster, "web", None) | keys_in(
+        cluster, "shop", None
+    )
+
+
+def test_merge_reports_keys_that_are_never_equal(cluster, caplog):
+    app = Streams(cluster, "warned")
+    named(cluster, app, "a", IN_HEADER).merge(named(cluster, app, "b", IN_PREFIX)).group_by_key().count()
+    app.run(stop_at_end=True)
+    assert caplog.text.count("can never match") == 1
+    app = Streams(cluster, "rejected")
+    named(cluster, app, "c", "str").merge(named(cluster, app, "d", "json")).group_by_key().count()
+    with pytest.raises(ConfigError, match="text in quotes"):
+        app.run(stop_at_end=True)

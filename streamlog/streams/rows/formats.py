@@ -75,6 +75,8 @@ class Format:
     """Whether its keys are known to differ from their plain form (see `values.keys`)."""
     is_compared = False
     """Whether a step groups or joins by keys of this format."""
+    merged: tuple[Format, ...] = ()
+    """The key formats of the inputs, if these are the keys of a merged stream."""
     numbers: KeyNumbers | None = None
     """The check of the step that has computed the keys."""
     is_small = False
@@ -119,7 +121,13 @@ class Format:
 
     def compare(self) -> None:
         """Note that a step groups or joins by keys of this format."""
-        self.base.is_compared = True
+        self.is_compared = self.base.is_compared = True
+        for format in self.merged:
+            format.compare()
+
+    def id_places(self) -> dict[str, bytes]:
+        """Return where the input keys have had their schema ids, as values of `id_in`, with an example of each."""
+        return {}
 
     def key_encoder(self) -> Callable[[Value], bytes | None]:
         """Return the function that encodes a key as the keys of this format's topic are."""

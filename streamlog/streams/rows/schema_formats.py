@@ -7,6 +7,7 @@ Values that the application itself encodes for state or repartitioning use the s
 
 from __future__ import annotations
 
+from collections import ChainMap
 from collections.abc import Sequence
 from copy import deepcopy
 from functools import cached_property, partial
@@ -61,7 +62,8 @@ class SchemaFormat(Format):
         self._bound: dict[str, Bound] = {}
         self._writers: dict[tuple[int, tuple[int, ...]], Writer] = {}
         """The schemas that the keys of `topic` have been seen with."""
-        self._header_frame, self._has_warned = b"", False
+        self._id_places: dict[str, bytes] = {}
+        self._has_warned = False
 
     @property
     def _registry(self) -> Registry:
@@ -79,7 +81,7 @@ class SchemaFormat(Format):
             return decode(data)
         except DeserializationError:
             # A store does not keep the header that has the id of a key's schema.
-            if not self._is_key or not (frame := self._header_frame or self._first_header_frame()):
+            if not self._is_key or not (frame := self.id_places().get("header")):
                 raise
             return decode(frame + data)
 
@@ -111,12 +113,39 @@ class SchemaFormat(Format):
         records = [record for partition in partitions for record in islice(partition.read(), 1)]
         return [record.key for record in records], [record.headers for record in records]
 
-    def _first_header_frame(self) -> bytes:
-        for headers in self._first_records()[1]:
-            self._header_frame = (
-                frames.with_header_frame(b"", headers, frames.KEY_HEADER) or self._header_frame
+    def id_places(self) -> dict[str, bytes]:
+        if self.merged:
+            return dict(ChainMap(*(format.id_places() for format in self.merged)))
+        if not self._id_places:
+            self._note_id_places(*self._first_records())
+        return self._id_places
+
+    def _note_id_places(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
+        places, was_mixed = self._id_places, len(self._id_places) > 1
+        for key, own in zip(keys, headers if headers and any(headers) else [()], strict=False):
+            if key is not None and (frame := frames.with_header_frame(b"", own, frames.KEY_HEADER)):
+                places.setdefault("header", frame)
+            elif key and (frame := frames.frame_of(key)):
+                places.setdefault("prefix", frame)
+        if self.is_compared and len(places) > 1 and not was_mixed:
+            Logger("streamlog.streams").log(
+                WARNING,
+                "the keys of %r have their schema ids both in headers and in prefixes, so equal keys can be "
+                'different keys. Compare their values with rekey(lambda key, _: key, "json", with_key=True)',
+                self.topic,
             )
-        return self._header_frame
+
+    def with_key_headers(self, rows: RowBatch) -> Sequence[Headers] | None:
+        """Return the headers of rows, with the schema id of each key that has lost it in a stateful step."""
+        if not self.is_compared or "header" not in (places := self.id_places()):
+            return rows.headers
+        header = frames.KEY_HEADER, places["header"]
+        return [
+            own
+            if key is None or frames.KEY_HEADER in dict(own) or ("prefix" in places and frames.frame_of(key))
+            else (*own, header)
+            for key, own in zip(rows.keys, rows.headers or [()] * len(rows), strict=True)
+        ]
 
     def key_encoder(self) -> Callable[[Value], bytes | None]:
         prefix, writer = self._key_writer()
@@ -141,6 +170,8 @@ class SchemaFormat(Format):
     def check_keys(self, keys: Bytes, headers: Sequence[Headers] | None) -> None:
         """Raise ConfigError if equal keys of `topic` can have different bytes, and a step compares them."""
         if self.is_compared:
+            self.id_places()  # those of earlier runs
+            self._note_id_places(keys, headers)
             self._check_versions(keys, headers, by_bytes=True)
 
     def check_copies(self, rows: RowBatch, computed: list[Value]) -> None:

@@ -62,6 +62,8 @@ def moved(stream: AnyStream, partitions: int | None = None, name: str | None = N
 
 def settled(stream: AnyStream) -> AnyStream:
     """Return the stream with equal keys in one partition, repartitioning it if its keys were changed."""
+    if stream.key_format.merged:
+        stream.key_format.compare()
     if not stream.is_moved:
         return stream
     known = stream.program.settled_streams

@@ -66,7 +66,9 @@ def schema_sink(
             headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
             keys, headers = written_key.with_id_headers(keys, headers)
         elif isinstance(registered := read_key.base, SchemaFormat):
-            registered.bound(name).adopt(registered.decodable(rows))
+            if isinstance(read_key, SchemaFormat):
+                headers = read_key.with_key_headers(rows)
+            registered.bound(name).adopt(frames.with_header_frames(keys, headers, frames.KEY_HEADER))
         if isinstance(format, SchemaFormat):
             values, headers = format.with_id_headers(values, headers)
         task.sends.append(OutputRecords(name, keys, values, rows.timestamps, headers=headers))

@@ -8,7 +8,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.rows.expressions import ColumnFunction
-from streamlog.streams.rows.formats import Format
+from streamlog.streams.rows.formats import Format, uses_registry
 from streamlog.streams.rows.topology import FIELD, VALUES, Node, Operate, SourceNode, handed_on
 from streamlog.streams.steps.evaluation import filled, kept
 
@@ -43,7 +43,7 @@ def source(
         topic=topic,
         format=format,
         is_by_row=True,
-        takes_values=timestamp is not None,
+        takes_values=timestamp is not None or uses_registry(key_format),  # headers are read only with values
         shares=False,
         arguments=described(key=key_format, max_ahead_ms=max_ahead_ms),
     )

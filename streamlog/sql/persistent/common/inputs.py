@@ -24,6 +24,7 @@ from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
+from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.semantics import FIRST_SEMANTICS
@@ -80,6 +81,16 @@ class QuerySource(msgspec.Struct):
     def is_keyed(self) -> bool:
         """Whether equal values of the key column have equal keys. Tables are rekeyed to ensure this."""
         return self.key is not None and (self.has_plain_key or self.is_table)
+
+    @property
+    def has_scattered_keys(self) -> bool:
+        """Whether it is a table in which the spellings or versions of one key can be in several partitions."""
+        keys = self.keys
+        if not self.is_table or self.source.partitions == 1 or keys.format == "KAFKA":
+            return False
+        if keys.format not in SCHEMA_TYPES and [type for _, type in keys.columns] == [STRING]:
+            return False
+        return self.respells_keys or keys.needs_conversion or bool(self.key and not self.has_plain_key)
 
 
 def side_of(

@@ -240,7 +240,8 @@ class SimpleQuery:
     @property
     def needs_order(self) -> bool:
         """Whether the results depend on the order in which records of different partitions interleave."""
-        return len(self.topics) > 1 or (self.query.window is not None and self.partitions > 1)
+        is_scattered = self._source.sides[0].has_scattered_keys
+        return len(self.topics) > 1 or is_scattered or (self.query.window is not None and self.partitions > 1)
 
     def _keys_of_rows(self, cluster: Cluster) -> frozenset[str]:
         """Return the columns whose values equal the key of the input rows."""
@@ -366,6 +367,9 @@ class SimpleQuery:
             stream = batches(stream, copied(selected, target), "bytes", is_by_row=True)
         else:
             stream = (stream.flat_map if self._exploded.cubes else stream.map)(selected, value="bytes")
+        if self.is_table and not has_changes and (side := self._source.sides[0]).has_scattered_keys:
+            # Order each key's records by time. Keys such as 042 keep their bytes, and so meet only in one partition.
+            stream = stream.repartition(1 if side.respells_keys else None, "rows")
         # The retention of an existing target would count from an old event time.
         write_results(stream, target, encodes_keys, sets_time=not inserts)
         return app

@@ -134,7 +134,7 @@ def join_global(
     def open(task: Task) -> Operate:
         store, key_format = task.globals[table.topic], table.spec.key_format
         entries, encode = store.entries, KeyEncoder(key_format)
-        check = SpellingCheck(node, [key_format, stream.key_format])
+        check = SpellingCheck(node, [stream.key_format if chosen is None else key_format, key_format])
 
         def operate(rows: RowBatch) -> RowBatch:
             if has_none(rows.shown):

@@ -1,4 +1,4 @@
-"""Make the keys of a join's two sides comparable. Joins compare bytes, and are partitioned by them.
+"""Make the keys of the sides of a join or merge comparable. Steps compare bytes, and are partitioned by them.
 
     declared formats     what happens
     the same             nothing
@@ -10,14 +10,16 @@ In every case, the first keys of both sides are checked for spellings that can n
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Callable, Iterable, Sequence
+from copy import copy
+from itertools import combinations, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry
-from streamlog.streams.rows.topology import ALL, Node, Operate
+from streamlog.streams.rows.topology import ALL, Node, Operate, handed_on
 from streamlog.streams.rows.typedefs import StreamOrTable, Value
 from streamlog.streams.tasks.store import SAMPLE_KEYS, stored_keys
 from streamlog.values.keys import spelling_of, written_key
@@ -75,6 +77,18 @@ def aligned(left: Any, right: Any) -> tuple[Any, Any]:
     return left, in_format(right, left.key_format)
 
 
+def merged_format(formats: list[Format]) -> Format:
+    """Return the key format of a merged stream. It is a new object, whose `is_compared` concerns only that stream."""
+    first = formats[0]
+    if len({(type(format), format.name) for format in formats}) == 1 and not uses_registry(first):
+        return first
+    if _encoding(first) == "msgpack":  # the plain form does not tell 7 from "7"
+        first = next((format for format in formats if _encoding(format) == "plain"), first)
+    result = copy(first)
+    result.is_compared, result.merged = False, tuple(formats)
+    return result
+
+
 def in_format(side: Any, format: Format) -> Any:
     """Return a stream or table with its keys in another format. Keys that do not fit it are left as they are."""
     encodings = {_encoding(side.key_format), _encoding(format)}
@@ -82,6 +96,8 @@ def in_format(side: Any, format: Format) -> Any:
         return side
 
     def open(task: Task) -> Operate:
+        if not format.is_compared:  # a merge that only passes its records on
+            return handed_on
         convert = key_converter(side.key_format, KeyEncoder(format).strictly)
 
         def converted(key: bytes | None) -> bytes | None:
@@ -90,7 +106,10 @@ def in_format(side: Any, format: Format) -> Any:
             except _UNFIT:
                 return key
 
-        return lambda rows: rows.with_keys(list(map(converted, side.key_format.decodable(rows))))
+        def operate(rows: RowBatch) -> RowBatch:
+            return with_new_keys(rows, list(map(converted, side.key_format.decodable(rows))), side.key_format)
+
+        return operate
 
     program = side.program
     node = program.add(Node("convert_keys", [side.node], open, passes=ALL, is_by_row=True))
@@ -98,20 +117,38 @@ def in_format(side: Any, format: Format) -> Any:
     return stream if side.kind == "stream" else stream.to_table()
 
 
+def with_new_keys(rows: RowBatch, keys: list[bytes | None], old_format: Format) -> RowBatch:
+    """Replace the keys of rows, and remove the headers that have the schema ids of the old keys."""
+    rows = rows.with_keys(keys)
+    if rows.headers and uses_registry(old_format):
+        from streamlog.schemas.frames import KEY_HEADER, without_header
+
+        rows.headers = [without_header(own, KEY_HEADER) for own in rows.headers]
+    return rows
+
+
 class SpellingCheck:
     """Raises ConfigError if the keys of two sides have only spellings that can never be equal."""
 
-    def __init__(self, step: Node, formats: Iterable[Format]) -> None:
-        self._step, self._has_ids = step, all(map(uses_registry, formats))
+    def __init__(self, step: Node, formats: list[Format]) -> None:
+        self._step, self._formats, self._has_ids = step, formats, all(map(uses_registry, formats))
         self._examples: tuple[dict[str, bytes], dict[str, bytes]] = {}, {}
         self.is_done = False
         """Whether the sides have had a spelling in common."""
 
+    @property
+    def differs_in_quotes(self) -> bool:
+        """Whether one side has only JSON strings, and the other only text."""
+        return sorted(map(list, self._examples)) == [["text"], ["text in quotes"]]
+
     def add(self, side: int, keys: Iterable[bytes | None]) -> None:
         """Sample keys of the left (0) or right (1) side."""
+        places = [list(format.id_places()) for format in self._formats if self._has_ids]
         for key in islice(filter(None, keys), SAMPLE_KEYS):
             spelling = spelling_of(key)
-            if self._has_ids and spelling == "binary" and len(key) > 5:
+            if sorted(places) == [["header"], ["prefix"]] and places[side] == ["header"]:
+                spelling = "data whose schema id is in a header"
+            elif self._has_ids and spelling == "binary" and len(key) > 5:
                 spelling = f"data with the schema id {int.from_bytes(key[1:5], 'big')}"
             self._examples[side].setdefault(spelling or "", key)
 
@@ -140,6 +177,39 @@ def guarded(result: T, *sides: StreamOrTable) -> T:
     has_windows = any(getattr(side, "windows", None) for side in sides)
     guard(result.node, result.program, [side.key_format for side in sides], has_windows)
     return result
+
+
+def guard_merge(node: Node, program: Program, formats: list[Format], result: Format) -> None:
+    """Add a `SpellingCheck` for each pair of a merge's inputs. It applies if a later step compares the keys.
+
+    The inputs may be meant to have no key in common, so it only warns, unless `result` would misread strings.
+    """
+    open_merge, pairs = node.open, combinations(range(len(result.merged)), 2)
+    checks = {pair: SpellingCheck(node, [formats[number] for number in pair]) for pair in pairs}
+
+    def check_pair(pair: tuple[int, int], check: SpellingCheck, inputs: Sequence[RowBatch | None]) -> None:
+        for side, rows in enumerate(inputs[number] for number in pair):
+            check.add(side, rows.keys if rows else ())
+        try:
+            check.check()
+        except ConfigError as error:
+            if check.differs_in_quotes and all(_encoding(formats[number]) for number in pair):
+                raise
+            check.is_done = True
+            Logger("streamlog.streams").log(WARNING, "the keys of %s", error)
+
+    def open(task: Task) -> Operate:
+        merge = open_merge(task)
+
+        def operate(*inputs: RowBatch | None) -> Any:
+            for pair, check in checks.items():
+                if not check.is_done:
+                    check_pair(pair, check, inputs)
+            return merge(*inputs)
+
+        return operate if checks and result.is_compared and not program.is_query else merge
+
+    node.open = open
 
 
 def guard(node: Node, program: Program, formats: list[Format], has_windows: bool) -> None:
