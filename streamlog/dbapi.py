@@ -19,7 +19,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final
 
 from streamlog import errors
@@ -27,7 +27,14 @@ from streamlog.backends import connecting
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.rows_arrow import ColumnType
 from streamlog.sql.functions.timestamps import EPOCH
-from streamlog.sql.functions.types import DIGITS_MAX, NUMBERS, TEMPORAL, UNKNOWN, type_of_decimal
+from streamlog.sql.functions.types import (
+    DIGITS_MAX,
+    NUMBERS,
+    TEMPORAL,
+    UNKNOWN,
+    type_of_decimal,
+    type_of_value,
+)
 from streamlog.sql.lexer import words_of
 
 apilevel: Final = "2.0"
@@ -141,17 +148,32 @@ def _translated() -> Iterator[None]:
         ) from error
 
 
-def _described(name: str, type: ColumnType, values: Iterable[Any]) -> tuple[Any, ...]:
-    """Describe a column. polars needs decimals of at most 38 digits, and takes a bare STRUCT for a string."""
-    precision, scale = type.precision, type.scale
-    if type.name == "DECIMAL" and (precision is None or precision > DIGITS_MAX):
+def _type_code(declared: ColumnType, values: list[Any]) -> str:
+    """Name a type that holds all the values. Those of an undeclared column can differ from its inferred type."""
+    examples = dict(zip(map(type, values), values, strict=True))
+    names = {type_of_value(value).name for value in examples.values() if value is not None}
+    if names == {"STRUCT"} and declared.name != "MAP" and not declared.fields:
+        fields = dict.fromkeys(chain.from_iterable(filter(None, values)))
+        return f"STRUCT<{', '.join(f'{field} ANY' for field in fields)}>"  # polars takes a bare STRUCT for a string.
+    if not names or (names == {"STRUCT"} and declared.name in ("MAP", "STRUCT")):
+        return str(declared) if declared.name == "STRUCT" else declared.name
+    if names != {"BOOLEAN"} and names <= {*NUMBERS, "BOOLEAN"}:
+        least = declared.name if declared.name in NUMBERS else "BIGINT"
+        return max({*names, least} - {"BOOLEAN"}, key=NUMBERS.index)
+    return names.pop() if len(names) == 1 else "STRING" if "STRING" in names else "ANY"
+
+
+def _described(name: str, type: ColumnType, values: list[Any]) -> tuple[Any, ...]:
+    """Describe a column. polars needs decimals of at most 38 digits."""
+    code, precision, scale = _type_code(type, values), type.precision, type.scale
+    if code == "DECIMAL" and (precision is None or precision > DIGITS_MAX):
         found = [Decimal(value) for value in values if isinstance(value, (int, Decimal))]
         types = [type_of_decimal(value) for value in found if value.is_finite()]
         whole = max([(own.precision or 0) - (own.scale or 0) for own in types], default=0)
         if scale is None or whole + scale > DIGITS_MAX:
             scale = max([own.scale or 0 for own in types], default=0)
         precision = max(DIGITS_MAX, whole + scale)
-    return name, str(type) if type.name == "STRUCT" else type.name, None, None, precision, scale, None
+    return name, code, None, None, precision, scale, None
 
 
 class Connection:
@@ -259,7 +281,7 @@ class Cursor:
             self.connection._has_changes = True
         if rows.columns:
             self.description = tuple(
-                _described(name, type or UNKNOWN, (row[number] for row in rows))
+                _described(name, type or UNKNOWN, [row[number] for row in rows])
                 for number, (name, type) in enumerate(zip(rows.columns, rows.types, strict=True))
             )
             self.rowcount, self._rows = len(rows), map(tuple, rows)

@@ -94,3 +94,20 @@ def test_polars_reads_wide_decimals_and_structs(connection):
     columns = f"{wide} + 1 AS a, {wide} * {wide} AS b, {wide} / {wide} AS c, STRUCT(n := ms) AS d"
     query = f"SELECT {columns}, CAST(ms / 8.0 AS ANY_DECIMAL) AS e FROM clicks ORDER BY ms"
     assert polars.read_database(query, connection).rows() == connection.cursor().execute(query).fetchall()
+
+
+@pytest.mark.parametrize(
+    ("first", "last", "code"),
+    [(1, 2.5, "DOUBLE"), (None, "x", "STRING"), ({"x": 1}, {"x": 2}, "STRUCT<x ANY>"), (None, 1, "BIGINT")],
+)
+def test_undeclared_column_is_described_by_its_values(first, last, code):
+    values = [first] * 1100 + [last]
+    with streamlog.open(":memory:") as cluster:
+        cluster.create_topic("t", partitions=2)
+        with cluster.producer(value_serializer="json") as producer:
+            for value in values:
+                producer.send("t", {"v": value}, partition=0)
+        connection = dbapi.connect(cluster)
+        assert connection.cursor().execute("SELECT v FROM t").description[0][1] == code
+        frame = pytest.importorskip("polars").read_database("SELECT v FROM t", connection)
+        assert frame["v"].to_list() == values
