@@ -52,14 +52,19 @@ class ColumnType(Protocol):
     def scale(self) -> int | None: ...
     @property
     def may_overflow(self) -> bool: ...
+    def contains(self, *names: str) -> bool: ...
 
 
 def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_strict: bool) -> Any:
     """Build an array with the `pyarrow` module `arrow`. Unless `is_strict`, inferred types take precedence."""
     invalid = (arrow.ArrowException, OverflowError, TypeError)
-    if is_strict and declared is not None and declared.name == "DOUBLE":
-        # The average of DECIMAL values is exact until here.
-        values = [float(value) if type(value) is Decimal else value for value in values]
+    if declared is not None and declared.contains("DOUBLE") and _has_decimals(values):
+        # The average of DECIMAL values is exact until here. `Rows.arrow` keeps it if a decimal128 can hold it.
+        with suppress(*invalid):
+            exact = None if is_strict else arrow.array(values, _arrow_type(arrow, values, declared, False))
+            if exact is not None and "decimal256" not in str(exact.type):
+                return exact
+        values = [_with_doubles(value, declared) for value in values]
     if not _is_mixed(values):
         with suppress(*invalid):
             return arrow.array(values, _arrow_type(arrow, values, declared, is_strict))
@@ -77,6 +82,23 @@ def _is_mixed(values: list[Any]) -> bool:
     if {str, bytes} <= kinds or (int in kinds and not kinds.isdisjoint((date, time, datetime))):
         return True
     return any(map(_is_mixed, _children(values, kinds)))
+
+
+def _has_decimals(values: list[Any]) -> bool:
+    kinds = set(map(type, values))
+    return Decimal in kinds or any(map(_has_decimals, _children(values, kinds)))
+
+
+def _with_doubles(value: Any, declared: ColumnType | None) -> Any:
+    """Convert the decimals that are declared as DOUBLE to floats, at any depth."""
+    if declared is None:
+        return value
+    if isinstance(value, list):
+        return [_with_doubles(item, declared.element) for item in value]
+    if isinstance(value, dict):
+        types = dict(declared.fields)
+        return {name: _with_doubles(item, types.get(name, declared.element)) for name, item in value.items()}
+    return float(value) if type(value) is Decimal and declared.name == "DOUBLE" else value
 
 
 def _has_gaps(values: list[Any]) -> bool:

@@ -114,3 +114,13 @@ def test_values_beyond_the_inferred_type_are_kept(cluster):
 def test_push_query_is_not_exported_as_empty(cluster):
     with pytest.raises(UnsupportedOperationError, match="push query"):
         arrow.table(cluster.sql("SELECT i FROM t EMIT CHANGES"))
+
+
+def test_averages_of_decimals_are_never_decimal256(cluster):
+    cluster.sql("""
+        CREATE STREAM m (k INT, price DECIMAL(12, 2)) WITH (partitions=2);
+        INSERT INTO m VALUES (1, 1000000000.00), (2, 0.01), (2, 0.00), (2, 0.00)
+    """)
+    rows = cluster.sql("SELECT AVG(price), ARRAY[AVG(price)], STRUCT(a := AVG(price)) FROM m GROUP BY k")
+    for table in (rows.arrow(), pytest.importorskip("pyarrow").table(rows)):
+        assert list(map(str, table.schema.types)) == ["double", "list<item: double>", "struct<a: double>"]

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import defaultdict, deque
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import suppress
+from decimal import Decimal
 from types import NoneType
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -26,7 +27,7 @@ from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, maske
 from streamlog.sql.formats.inference import actual_type
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, SqlAggregate
 from streamlog.sql.functions.registry import is_function, unknown_function
-from streamlog.sql.functions.types import BIGINT, BOOLEAN, STRING, UNKNOWN, SqlType
+from streamlog.sql.functions.types import BIGINT, BOOLEAN, DOUBLE, STRING, UNKNOWN, SqlType, promoted
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing import unsupported
 from streamlog.sql.parsing.tree_transforms import (
@@ -224,6 +225,8 @@ class ExpressionEvaluator:
         for rows in parts.values():
             part = {name: list(map(block[name].__getitem__, rows)) for name in self.used_by(expression)}
             deque(map(results.__setitem__, rows, self.compute(expression, part, len(rows))), 0)
+        if {float, Decimal} <= set(map(type, results)) and self.check(expression).type == DOUBLE:
+            return [promoted(value, DOUBLE) for value in results]  # as in COALESCE(AVG(price), 0.15)
         return results
 
     def mask(self, condition: syntax.Expression, block: Mapping[str, Column], count: int) -> Column:

@@ -7,12 +7,13 @@ set operations compare whole rows, and hold the distinct ones. The first operand
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from decimal import Decimal
 from functools import cached_property, reduce
 from itertools import chain
 from typing import Final
 
 from streamlog.sql.columns.ranges import Ranges
-from streamlog.sql.columns.sort import keys_of
+from streamlog.sql.columns.sort import keys_of, representatives
 from streamlog.sql.functions.types import SqlType, common, either, needs_promotion, promoted
 from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated
 from streamlog.sql.typedefs import Block, Column
@@ -79,7 +80,9 @@ class Subquery:
             yield (
                 count,
                 [
-                    [promoted(value, to) for value in column] if needs_promotion(type, to) else column
+                    [promoted(value, to) for value in column]
+                    if needs_promotion(type, to) or (self._others and _may_have_averages(column, to))
+                    else column
                     for column, (type, to) in zip(columns, pairs, strict=True)
                 ],
             )
@@ -99,6 +102,13 @@ class SharedRows:
 
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         return ((count, {name: list(block[name]) for name in names}) for count, block in self._blocks)
+
+
+def _may_have_averages(column: Column, type: SqlType) -> bool:
+    """Return whether a column can hold exact averages of decimals, which differ from the equal floats."""
+    return type.contains("DOUBLE") and any(
+        isinstance(value, (Decimal, list, dict)) for value in representatives(column)
+    )
 
 
 def _distinct(chunks: Iterable[Chunk], width: int) -> Chunk:

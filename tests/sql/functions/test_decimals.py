@@ -128,3 +128,20 @@ def test_bare_nan_does_not_hide_the_other_fields(cluster):
 def test_plus_concatenates_strings(cluster):
     write(cluster, "t", '{"s":"a","u":"b"}', '{"s":null,"u":1}')
     assert both_ways(cluster, "SELECT s + '-' + u AS a, u + u AS b FROM t") == [("a-b", "bb"), (None, 2)]
+
+
+@pytest.mark.parametrize("form", ["{}", "ARRAY[{}]"])
+def test_average_equals_the_same_double_in_set_operations(cluster, form):
+    cluster.sql("CREATE STREAM t (p DECIMAL(4, 2), d DOUBLE) WITH (partitions=2)")
+    cluster.sql("INSERT INTO t VALUES (0.10, 0.15), (0.20, 0.15)")
+    mean, double = (f"SELECT {form.format(call)} AS a FROM t" for call in ("AVG(p)", "MAX(d)"))
+    counts = [len(cluster.sql(f"{mean} {kind} {double}")) for kind in ("EXCEPT", "INTERSECT", "UNION")]
+    assert counts == [0, 1, 1]
+    assert rows(cluster, f"SELECT COUNT(*) FROM ({mean} UNION ALL {double}) GROUP BY a") == [(2,)]
+
+
+def test_average_and_its_default_form_one_group(cluster):
+    cluster.sql("CREATE STREAM t (k INT, p DECIMAL(4, 2)) WITH (partitions=2)")
+    cluster.sql("INSERT INTO t VALUES (1, 0.10), (1, 0.20), (2, NULL)")
+    means = "SELECT COALESCE(AVG(p), 15e-2 + 0 * SQRT(k)) AS a, COALESCE(AVG(p), 0.15) AS b FROM t GROUP BY k"
+    assert rows(cluster, f"SELECT COUNT(*) FROM ({means}) GROUP BY a, b") == [(2,)]
