@@ -14,6 +14,7 @@ Version   Changes
 5         All sums of floating-point numbers over a table are exact, and DISTINCT keeps NULL in every query.
           NaN equals NaN, `*` merges the columns of USING, and RANGE over a DATE needs an INTERVAL.
 6         -0.0 within an ARRAY, MAP or STRUCT is the same key as 0.0.
+7         A Decimal parameter has the precision and scale of the same literal.
 """
 
 from __future__ import annotations
@@ -33,7 +34,8 @@ SECOND_SEMANTICS: Final = 2
 THIRD_SEMANTICS: Final = 3
 FOURTH_SEMANTICS: Final = 4
 FIFTH_SEMANTICS: Final = 5
-SEMANTICS: Final = 6
+SIXTH_SEMANTICS: Final = 6
+SEMANTICS: Final = 7
 """The version for new definitions, and for queries that are not stored."""
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 
@@ -57,6 +59,8 @@ def noting_outdated() -> Iterator[list[str]]:
 
 def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     """Rewrite a stored query so that it computes the types that its state was built with."""
+    if semantics <= SIXTH_SEMANTICS:
+        query = changed(query, _as_sixth_version)
     if semantics <= FOURTH_SEMANTICS:
         query = changed(query, _as_fourth_version)
     if semantics <= THIRD_SEMANTICS:
@@ -66,6 +70,10 @@ def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
     if semantics == FIRST_SEMANTICS:
         query = changed(query, _as_first_version)
     return query
+
+
+def _as_sixth_version(node: syntax.Node) -> syntax.Node | None:
+    return replace(node, is_first_version=True) if isinstance(node, syntax.Parameter) else None
 
 
 def _as_fourth_version(node: syntax.Node) -> syntax.Node | None:

@@ -34,6 +34,8 @@ class Parameter(Node, frozen=True):
     """A `?` placeholder, whose value is passed separately from the SQL text."""
 
     number: int
+    is_first_version: bool = False
+    """Whether a Decimal has a type without precision and scale, as in queries stored by earlier releases."""
 
 
 class Name(Node, frozen=True):

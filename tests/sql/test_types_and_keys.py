@@ -209,3 +209,25 @@ def test_unchanged_json_keeps_its_bytes(cluster):
     declare(cluster, "s", "id INT, x DOUBLE", same, b'{"id":2,"x":1.5,"secret":1}', b'{"id":0}')
     cluster.sql("CREATE STREAM t AS SELECT * FROM s WHERE id > 0")
     assert written(cluster, "t") == {(None, same), (None, b'{"id":2,"x":1.5}')}
+
+
+@pytest.mark.parametrize("semantics", ["ksqldb", "standard"])
+@pytest.mark.parametrize("groups", ["k", "k, j"])
+def test_true_and_1_are_different_groups_within_a_batch(cluster, groups, semantics):
+    cluster.create_topic("mixed", partitions=2)
+    with cluster.producer(value_serializer="json") as producer:
+        for key in ("x", True, 1, 0, False, 1):
+            producer.send("mixed", {"k": key, "j": "a"}, partition=0)
+    query = f"SELECT {groups}, COUNT(*) AS n FROM mixed GROUP BY {groups}"
+    cluster.sql(f"CREATE TABLE counts WITH (semantics='{semantics}') AS {query}")
+    assert sorted(row.n for row in cluster.sql("SELECT n FROM counts")) == [1, 1, 1, 1, 2]
+
+
+def test_range_over_strings_with_different_utc_offsets(cluster):
+    cluster.sql("CREATE STREAM events (i INT, t STRING) WITH (partitions=2)")
+    for row in enumerate(["02:10+02:00", "02:50+02:00", "02:05+01:00", "02:45+01:00", "03:05+01:00"]):
+        cluster.sql("INSERT INTO events VALUES (?, '2026-10-25T' || ?)", *row)
+    query = "SELECT i, COUNT(*) OVER (ORDER BY t RANGE INTERVAL 30 MINUTES PRECEDING) AS n FROM events"
+    assert [row.n for row in cluster.sql(f"{query} ORDER BY i")] == [1, 1, 2, 1, 2]
+    cluster.sql(f"CREATE TABLE counts AS {query}")
+    assert "not in time order" in str(cluster.sql("SELECT * FROM counts").warnings)

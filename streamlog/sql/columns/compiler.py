@@ -65,6 +65,7 @@ from streamlog.sql.functions.types import (
     type_of_arithmetic,
     type_of_decimal,
     type_of_moving,
+    type_of_parameter,
     type_of_value,
 )
 from streamlog.sql.lexer import error_at
@@ -156,7 +157,8 @@ class Compiler:
             message = f"there is no value for this ?; {len(self.scope.parameters)} were passed"
             raise self.scope.error(node, message)
         name, value = f"p{node.number}", self.scope.parameters[node.number]
-        self.names[name], found = value, type_of_value(value)
+        self.names[name] = value
+        found = type_of_value(value) if node.is_first_version else type_of_parameter(value)
         if found == UNKNOWN and value is not None:
             warn(
                 [

@@ -172,6 +172,10 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], coun
         list(compute(argument)) for argument in node.arguments if not isinstance(argument, syntax.Star)
     ]
     order = [compute(item.expression) for item in node.order_by]
+    if node.span is not None and str in map(
+        type, order[0]
+    ):  # Text order is not time order across UTC offsets.
+        order[0] = [to_timestamp(value) if type(value) is str else value for value in order[0]]
     sort_keys = list(zip(*map(with_one_nan, order), strict=True))
     groups = keys_of([compute(expression) for expression in node.partition_by], count)
     rows_of: dict[Any, list[int]] = {}
@@ -219,6 +223,8 @@ def _ranges(
     values = list(map(_position, compress(part.order, has_position)))
     if is_descending:
         values = [-value for value in values]
+    if str in map(type, part.order) and values != sorted(values):
+        raise ValueError("the strings in ORDER BY are not in time order; write CAST(... AS TIMESTAMP) there")
     is_exact = any(isinstance(value, Decimal) for value in values)
     low, high = (Decimal(str(bound)) if is_exact and bound is not None else bound for bound in span)
     skipped = has_position.index(True) if values else 0

@@ -163,6 +163,12 @@ def type_of_decimal(value: Decimal) -> SqlType:
     return SqlType("DECIMAL", precision=max(0, value.adjusted() + 1) + scale or 1, scale=scale)
 
 
+def type_of_parameter(value: object) -> SqlType:
+    """Return the type of a parameter. A Decimal has that of the same literal, if there is one."""
+    sized = type_of_decimal(value) if isinstance(value, Decimal) and value.is_finite() else None
+    return type_of_value(value) if sized is None or decimal_error(sized) else sized
+
+
 DIGITS_MAX: Final = 38
 """The default precision of a DECIMAL, and the precision of sums. Operators can produce more digits."""
 

@@ -6,6 +6,7 @@ parameters until the catalogue or a function that it calls changes.
 
 from __future__ import annotations
 
+from decimal import Decimal
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -13,6 +14,7 @@ import msgspec
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import ParameterValues
 from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
+from streamlog.sql.functions.types import type_of_parameter
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.pull.materialized_tables import MaterializedTable
@@ -50,7 +52,8 @@ class PreparedQueries:
         Raises:
             SqlError: The query is invalid or cannot be evaluated.
         """
-        kind = (text, query.at, query.limit, query.offset, *map(type, parameters))
+        types = [type_of_parameter(value) if type(value) is Decimal else type(value) for value in parameters]
+        kind = (text, query.at, query.limit, query.offset, *types)
         ready = self._kept.pop(kind, None)  # Remove it while in use so that no other thread shares it.
         if ready is None or not self._is_right(ready):
             ready = self._made_ready(text, query, ParameterValues(parameters))

@@ -145,3 +145,24 @@ def test_average_and_its_default_form_one_group(cluster):
     cluster.sql("INSERT INTO t VALUES (1, 0.10), (1, 0.20), (2, NULL)")
     means = "SELECT COALESCE(AVG(p), 15e-2 + 0 * SQRT(k)) AS a, COALESCE(AVG(p), 0.15) AS b FROM t GROUP BY k"
     assert rows(cluster, f"SELECT COUNT(*) FROM ({means}) GROUP BY a, b") == [(2,)]
+
+
+def test_decimal_parameter_divides_like_its_literal(cluster):
+    cluster.sql("""
+        CREATE STREAM s (k INT, p DECIMAL(8, 2)) WITH (partitions=2); INSERT INTO s VALUES (1, 10.00);
+        CREATE TABLE t AS SELECT k, MAX(p) AS p FROM s GROUP BY k
+    """)
+    for digits in ("3.00", "3.00", "3.000000001"):  # The compiled query is reused only for the same type.
+        assert rows(cluster, "SELECT p / ? FROM t", Decimal(digits)) == rows(
+            cluster, f"SELECT p / {digits} FROM t"
+        )
+
+
+@pytest.mark.parametrize(("semantics", "digits"), [(6, 76), (7, 7)])
+def test_stored_query_keeps_the_type_of_its_decimal_parameter(cluster, monkeypatch, semantics, digits):
+    cluster.sql("CREATE STREAM s (p DECIMAL(8, 2)) WITH (partitions=2)")
+    with monkeypatch.context() as patch:
+        patch.setattr("streamlog.sql.persistent.planner.SEMANTICS", semantics)
+        cluster.sql("CREATE STREAM t AS SELECT CAST(p / ? AS STRING) AS z FROM s", Decimal("3.00"))
+    cluster.sql("INSERT INTO s VALUES (10.00)")
+    assert rows(cluster, "SELECT z FROM t") == [("3." + "3" * (digits - 1),)]

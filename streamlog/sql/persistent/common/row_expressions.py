@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, time
 from decimal import Decimal
+from itertools import chain
 from typing import Any, Final
 from urllib.parse import quote
 
@@ -31,6 +32,7 @@ from streamlog.sql.semantics import FIFTH_SEMANTICS, FIRST_SEMANTICS, SECOND_SEM
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
+from streamlog.streams.rows.formats import written_keys
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.values.numbers import with_finite_numbers
 
@@ -137,6 +139,19 @@ class RowExpressions:
             return [None if None in key else key for key in keys] if is_of_join else keys
 
         return StreamExpression(f"[{text}]", several)
+
+    def group_key(self, expressions: Sequence[syntax.Expression], drops_nulls: bool) -> StreamExpression:
+        """Return `key` for grouping. Keys with undeclared booleans are serialized, because Python has True == 1."""
+        key = self.key(expressions, drops_nulls)
+        if self._shape.unsure.isdisjoint(self._expressions.used(expressions)):
+            return key
+
+        def compute(rows: list[Any]) -> list[Any]:
+            keys = key.compute(rows)
+            parts = keys if len(expressions) == 1 else list(chain.from_iterable(filter(None, keys)))
+            return written_keys(keys) if bool in types_in(parts) else keys
+
+        return StreamExpression(repr(key), compute)
 
     def _part_of_key(self, expression: syntax.Expression) -> Compute:
         compute, of_key = self._storable(expression), self._expressions.check(expression).type

@@ -68,7 +68,7 @@ class GroupBy:
             note_outdated("DISTINCT omits NULL")
         key = None
         if not self._is_by_key:  # As in a join, the key is NULL if any part is, and the row is then dropped.
-            by = rows.key(plan.groups, self._drops_null_keys and len(plan.groups) > 1)
+            by = rows.group_key(plan.groups, self._drops_null_keys and len(plan.groups) > 1)
             key = ColumnFunction(with_null_key(by) if keeps_null else by, "group_by")
         has_one_group = all(isinstance(group, syntax.Literal) for group in plan.groups)
         table = add_aggregation(
