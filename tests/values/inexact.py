@@ -32,6 +32,7 @@ class Inexact(NamedTuple):
 AVRO, JSON_SCHEMA = "avro avro_bare", "json_schema json_schema_bare"
 SQL = "pull_query persistent_stream persistent_groups sql_arrow pandas sql_command"
 DATABASES = "sqlite postgresql mariadb"
+SINKS = f"json_lines_file csv_file parquet search webhook {DATABASES}"
 SPELLING = "Equal numbers of different types or scales"
 
 # fmt: off
@@ -51,8 +52,9 @@ INEXACT = [
     Inexact("null", DATABASES, "rejected", "has no value for", lost=(None,)),
     Inexact("string bytes", "search", "rejected", "a document ID must have", "avro_bare json_schema_bare", ("", b"")),
     Inexact("int_to_double decimal", "streams_state", "spelling", SPELLING, AVRO),
-    Inexact("decimal wide_decimal", "parquet search sqlite", "spelling", SPELLING, "protobuf"),
+    Inexact("decimal wide_decimal", SINKS, "spelling", SPELLING, "protobuf"),
     Inexact("decimal", "streams_state", "spelling", SPELLING, JSON_SCHEMA),
+    Inexact("wide_decimal", "streams_output streams_state", "text", "whose decimals are strings", JSON_SCHEMA),
     Inexact("decimal wide_decimal", "streams_state persistent_groups", "spelling", SPELLING, "protobuf"),
 ]
 # fmt: on

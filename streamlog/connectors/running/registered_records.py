@@ -98,7 +98,7 @@ def _key_converter(
     routes = [(shape, respelling(own, shape, has_free_scales)) for shape in shapes]
     has_free_times = _has_free_times(writer)
     is_text_or_bytes = {"string", "bytes"} <= {shape.kind for shape in shapes} and not is_json
-    headers = _integer_headers(shapes) if reads == "columns" else ()
+    headers = _integer_headers(shapes) if reads == "columns" and not is_json else ()  # JSON's have no limit
 
     def versions(key: Any, text: str) -> KeyVersions:
         found = KeyVersions([])
