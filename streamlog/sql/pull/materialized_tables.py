@@ -7,7 +7,7 @@
 States are converted to rows by the same code that writes the output topic, so both give the same result. The
 store evicts old windows and the topic does not, so the topic is read unless a condition on `windowstart`
 limits the query to windows that are still retained. The topic is also read if converting a state again could
-give another row: the query was replaced, or its results call NOW() or a similar function.
+give another row: its results call NOW() or a similar function.
 """
 
 from __future__ import annotations
@@ -211,7 +211,7 @@ class MaterializedTables:
         if type(context.cluster) is not Cluster or context.workers.app(name) is None:
             return None
         entry = context.catalogue.find(name)
-        if entry is None or not entry.query or entry.is_paused or entry.has_earlier_results:
+        if entry is None or not entry.query or entry.is_paused:
             return None
         end = context.catalogue.end
         if self._tables.get(entry.name, (-1, None))[0] != end:

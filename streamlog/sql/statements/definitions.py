@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -40,6 +40,11 @@ from streamlog.values.numbers import PRECISION_MAX
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
+
+_EARLIER_ROWS: Final = (
+    "the topic of %s keeps the rows of its earlier query until their keys are updated, so it can differ from "
+    "a SELECT that reads the state; drop and recreate the table to compute all rows again"
+)
 
 
 def create(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
@@ -126,8 +131,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     context.set_policy(text, made, entry, policy)
     if before is not None:
         check_upgrade(context, text, made, before, entry)
-        is_same = (before.query, repr(before.parameters)) == (query_text, repr(values))
-        entry.has_earlier_results = before.has_earlier_results or not is_same
+        if made.kind == "TABLE" and (before.query, repr(before.parameters)) != (query_text, repr(values)):
+            Logger("streamlog.sql").log(WARNING, _EARLIER_ROWS, entry.name)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)

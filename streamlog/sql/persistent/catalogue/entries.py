@@ -69,8 +69,6 @@ class CatalogueEntry(msgspec.Struct):
     """The query's rules, and with them its planner; see `common.rules`. If None, the form of the query decides."""
     versions: dict[str, int] = {}
     """For "key" and "value", the latest version of the subject when the columns were declared."""
-    has_earlier_results: bool = False
-    """Whether the topic can hold results of a different query, which this one has replaced."""
 
     @property
     def declared(self) -> Declaration:
