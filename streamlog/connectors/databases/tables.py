@@ -183,7 +183,7 @@ class Target:
         if database.dialect == "mysql":
             for name, is_nullable, has_default in connection.execute(sa.text(_MYSQL_COLUMNS), names):
                 if (column := self.table.columns.get(name)) is not None:
-                    column.nullable = bool(is_nullable)
+                    column.nullable &= bool(is_nullable) or column.primary_key
                     if has_default and column.server_default is None:
                         column.server_default = sa.FetchedValue()
             default = self.table.kwargs.get(f"{dialect.name}_default charset")
