@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.readonly.stores import Stores
 
 CHECK_SECONDS: Final = 0.005
-"""How often reads check the directory. It is real time even in a simulation, whose files are real."""
+"""The interval at which reads check the directory. It is real time even in a simulation, whose files are real."""
 
 ResultT = TypeVar("ResultT")
 

@@ -20,7 +20,7 @@ _CHILD: Final = {"array": "items", "map": "values"}
 
 
 class _Extent(NamedTuple):
-    """What every value of a type has: `values` in at least `size` bytes. It has at most `levels`."""
+    """A type's fixed number of nested values, their smallest size in bytes, and its deepest nesting."""
 
     values: int
     size: int

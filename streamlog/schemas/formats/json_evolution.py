@@ -59,7 +59,7 @@ _MATCH_SECONDS_MAX: Final = 10
 class Comparison:
     """One comparison of two schemas. `targets` resolves the references of both.
 
-    A pair of types that is still being compared, or that lies too deep, is assumed to be compatible. Problems
+    A pair of types that is still being compared, or that is nested too deeply, is assumed to be compatible. Problems
     that are found under that assumption are real. If it turns out wrong, the other pairs are compared again.
     """
 
