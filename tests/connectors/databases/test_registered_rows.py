@@ -155,12 +155,13 @@ def test_text_key_keeps_its_spelling_when_a_field_changes_its_type(cluster, url:
 
 
 @pytest.mark.parametrize("schema", ['"long"', *(versions[0] for versions in KEY_VERSIONS.values())])
-def test_integer_key_has_an_integer_column(cluster, url: str, schema: str) -> None:
+def test_integer_key_has_an_integer_column_if_its_size_is_limited(cluster, url: str, schema: str) -> None:
     is_bare = schema == '"long"'
     keys = [encoded(cluster, "t-key", schema, id if is_bare else {"id": id}) for id in (0, 2, 10)]
     send(cluster, "t", *[(key, {"n": 1}) for key in keys], (keys[1], None))
     export(cluster, url, "t")
-    assert sorted(run(url, "SELECT * FROM t")) == [(0, 1), (10, 1)]
+    column_type = str if "properties" in schema else int  # JSON Schema's integers have no limit
+    assert sorted(run(url, "SELECT * FROM t")) == [(column_type(0), 1), (column_type(10), 1)]
 
 
 @pytest.mark.parametrize(("newer", "batch"), [(0, 2), (1, 2), (0, 200), (1, 200)])
