@@ -393,11 +393,11 @@ class Logger:
 
         try:
             # Convert exceptions to strings, so that a retained log record does not keep their frames alive.
-            texts = [str(each) if isinstance(each, BaseException) else each for each in arguments]
-            texts = [readable(each) if isinstance(each, str) else each for each in texts]
+            values = [str(each) if isinstance(each, BaseException) else each for each in arguments]
+            values = [readable(each) if isinstance(each, str) else each for each in values]
             # `stacklevel` attributes the message to the caller.
             logging.getLogger(self._name).log(
-                level, readable_lines(message), *texts, exc_info=exc_info, stacklevel=2
+                level, readable_lines(message), *values, exc_info=exc_info, stacklevel=2
             )
         except BaseException as failure:
             if may_be_interrupt(failure):

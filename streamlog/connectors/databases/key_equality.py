@@ -67,9 +67,8 @@ class KeyEquality:
         sa, conditions = self._sa, []
         for index, (name, collation) in enumerate(self._keys.items()):
             column = self._table.columns[name]
-            if hasattr(column.type, "data_type") or is_money(
-                column.type
-            ):  # SQLAlchemy has no operators for them
+            # SQLAlchemy has no operators for domains and money.
+            if hasattr(column.type, "data_type") or is_money(column.type):
                 column = sa.type_coerce(column, sa.types.NullType())
             value = sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
             if name in self.casts:

@@ -214,9 +214,8 @@ class RowWriter:
             rows = [{name: row.get(name) for name in names} for row in rows]
         has_percent = "%" in "".join(names)  # PyMySQL does not unescape it in the clause after VALUES
         if is_upsert and self._database.dialect == "mysql" and (target.has_other_unique_index or has_percent):
-            insert = self._sa.insert(
-                target.table
-            )  # MySQL's upsert overwrites any row with the same unique value
+            # MySQL's upsert overwrites any row with the same unique value.
+            insert = self._sa.insert(target.table)
             if len(rows) == 1 or self._attempt(lambda: self._execute(target, insert, rows)):
                 self._merge(target, rows)
         else:

@@ -118,7 +118,7 @@ class Target:
         self.types: dict[str, Any] = {
             str(column.name): _base_type(sa, column.type) for column in table.columns
         }
-        self._json_texts: set[str] = set()
+        self._json_columns: set[str] = set()
         """MariaDB's JSON columns, which are text with a check."""
         self._rowid: str | None = None
         self._period: set[str] = set()
@@ -194,7 +194,9 @@ class Target:
             self._period = set(connection.scalars(sa.text(_MARIADB_PERIOD), names))
             checks = set(connection.scalars(sa.text(_MARIADB_CHECKS), names))
             quoted = {name: (f"`{name}`", f'"{name}"') for name in self.types}
-            self._json_texts = {n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])}
+            self._json_columns = {
+                n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])
+            }
         for kind in filter(is_money, self.types.values()):
             kind.scale = connection.scalar(sa.text("SELECT scale(CAST(CAST(0 AS money) AS numeric))"))
 
@@ -267,7 +269,7 @@ class Target:
             for name, kind in self.types.items()
             if name not in self.computed or name in self.keys
         }
-        self.converters.update(dict.fromkeys(self._json_texts & self.converters.keys(), mariadb_json))
+        self.converters.update(dict.fromkeys(self._json_columns & self.converters.keys(), mariadb_json))
         self._prepare_keys(database)
         self._generated = [
             str(column.name)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from streamlog.schemas.formats.avro_names import Named, definition_of
+from streamlog.schemas.formats.avro_names import CHILD, Named, definition_of
 
 LEVELS_MAX: Final = 256
 """The limit for nested records. An array or map directly inside another one is a level too."""
@@ -16,7 +16,6 @@ VALUES_MAX: Final = 10_000
 VALUES_PER_BYTE_MAX: Final = 10
 """The limit for the number of values is VALUES_MAX, plus this many for each byte."""
 _SIZES: Final = {"null": 0, "boolean": 1, "float": 4, "double": 8}
-_CHILD: Final = {"array": "items", "map": "values"}
 
 
 class _Extent(NamedTuple):
@@ -51,8 +50,8 @@ class Bounds:
             return _Extent(1, 1, max((self._extent(branch, is_item).levels for branch in node), default=0))
         definition = definition_of(node, self._named)
         kind = definition["type"]
-        if kind in _CHILD:
-            item = self._extent(definition[_CHILD[kind]], True)
+        if kind in CHILD:
+            item = self._extent(definition[CHILD[kind]], True)
             self.is_needed |= kind == "array" and not item.size
             return _Extent(1, 1, item.levels + is_item)
         if kind != "record":
@@ -87,7 +86,7 @@ class _Walk:
             raise ValueError(
                 f"the data declares more than {VALUES_MAX:,} values plus {VALUES_PER_BYTE_MAX} for each of its bytes"
             )
-        if definition is None or not (kind == "record" or kind in _CHILD):
+        if definition is None or not (kind == "record" or kind in CHILD):
             self._skip_scalar(kind, definition)
             return
         levels += kind == "record" or is_item
@@ -103,7 +102,7 @@ class _Walk:
             for _ in range(abs(count)):
                 if kind == "map":
                     self._skip_scalar("string", None)
-                self.skip(definition[_CHILD[kind]], levels, True)
+                self.skip(definition[CHILD[kind]], levels, True)
 
     def _skip_scalar(self, kind: str, definition: Any) -> None:
         size = definition["size"] if kind == "fixed" else _SIZES.get(kind)

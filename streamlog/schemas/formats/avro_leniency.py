@@ -13,7 +13,7 @@ from typing import Any, Final
 from fastavro.read import LOGICAL_READERS
 from fastavro.write import LOGICAL_WRITERS
 
-from streamlog.schemas.formats.avro_names import NAME
+from streamlog.schemas.formats.avro_names import CHILD, NAME
 
 _ESCAPED: Final = "streamlog-escaped"
 """The logical type of an enum in which the symbols that are not valid names have been replaced."""
@@ -26,7 +26,7 @@ def _rewritten(node: Any, change: Callable[[dict[str, Any]], dict[str, Any]]) ->
         return [_rewritten(branch, change) for branch in node]
     if not isinstance(node, dict):
         return node
-    if child := {"array": "items", "map": "values"}.get(node["type"]):
+    if child := CHILD.get(node["type"]):
         return {**node, child: _rewritten(node[child], change)}
     if node["type"] == "record":
         fields = [{**field, "type": _rewritten(field["type"], change)} for field in node["fields"]]

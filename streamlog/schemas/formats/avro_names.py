@@ -18,7 +18,7 @@ NAME: Final = re.compile("[A-Za-z_][A-Za-z0-9_]*")
 OWN_DECIMAL: Final = "streamlog-decimal"
 """The logical type under which streamlog's reader of decimals is registered with fastavro."""
 _NAMED: Final = ("record", "error", "enum", "fixed")
-_CHILD: Final = {"array": "items", "map": "values"}
+CHILD: Final = {"array": "items", "map": "values"}
 _STRUCTURAL: Final = ("type", "name", "namespace", "aliases", "symbols", "default", "size", "items", "values")
 
 Named = dict[str, Any]
@@ -39,10 +39,10 @@ def resolved(schema: Any, named: Named, namespace: str = "") -> Any:
     if not isinstance(schema, dict) or not isinstance(schema.get("type"), str):
         raise invalid(f'expected a name, a list or an object with a "type" name, got {schema!r:.80}')
     kind = schema["type"]
-    if kind in _CHILD:
-        if _CHILD[kind] not in schema:
-            raise invalid(f'{kind} needs "{_CHILD[kind]}"')
-        return {**schema, _CHILD[kind]: resolved(schema[_CHILD[kind]], named, namespace)}
+    if kind in CHILD:
+        if CHILD[kind] not in schema:
+            raise invalid(f'{kind} needs "{CHILD[kind]}"')
+        return {**schema, CHILD[kind]: resolved(schema[CHILD[kind]], named, namespace)}
     if kind in _NAMED:
         return _defined(schema, named, namespace)
     return schema if kind in PRIMITIVES and len(schema) > 1 else resolved(kind, named, namespace)
@@ -173,8 +173,8 @@ class Nesting:
             nested["logicalType"] = f"{self._prefix}{nested['logicalType']}"
         if kind in PRIMITIVES:
             return nested if "logicalType" in nested else kind
-        if kind in _CHILD:
-            return {"type": kind, _CHILD[kind]: self._nested(definition[_CHILD[kind]])}
+        if kind in CHILD:
+            return {"type": kind, CHILD[kind]: self._nested(definition[CHILD[kind]])}
         if "." not in node:
             nested["namespace"] = ""
         self._defined.add(node)

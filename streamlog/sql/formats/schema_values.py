@@ -151,8 +151,12 @@ class SchemaValues(ValueDecoder):
         groups, failures = self.registry.decoder.column(values, part.headers, is_typed=True)
         self.note(groups)
         sources = dict.fromkeys(names, groups)
-        if texts := [name for name in names if any(self._was_text(name, group.writer) for group in groups)]:
-            sources |= dict.fromkeys(texts, self.registry.decoder.column(values, part.headers).groups)
+        if string_columns := [
+            name for name in names if any(self._was_text(name, group.writer) for group in groups)
+        ]:
+            sources |= dict.fromkeys(
+                string_columns, self.registry.decoder.column(values, part.headers).groups
+            )
         if len(groups) == 1 and len(groups[0].rows) == len(values):
             return [self._column(name, sources[name][0], values, report) for name in names]
         objects = self._objects(values, groups, failures, report)
