@@ -196,7 +196,9 @@ class CatchUp:
                 worker.wait_until_applied()
             assignment = None if wait.owner is None else (wait.owner, wait.owner.assignments)
             is_known = assignment is not None and known is not None and known.assignment == assignment
-            if (is_known and not self.workers.is_remote) or wait.until_visible():
+            if not is_known or self.workers.is_remote:
+                wait.until_visible()
+            if not wait.has_warned:
                 self._confirmed[name] = _Confirmed(revision, group, ends, chain, assignment)
         return self.catalogue.revision(name) == revision
 
@@ -216,6 +218,7 @@ class _Wait:
 
     Attributes:
         owner: The local worker that processed the records, if it had all partitions.
+        has_warned: Whether the result may be out of date, so that the next SELECT must wait again.
     """
 
     def __init__(
@@ -225,7 +228,7 @@ class _Wait:
         self._statuses, self._workers = queries.statuses, queries.workers
         self._entry, self._revision, self._group, self._resources = entry, revision, group, resources
         self.owner: Worker | None = None
-        self._has_restarted = False
+        self.has_warned = self._has_restarted = False
         self._waited_ms = self._progress_ms = 0
         self._needs_release = can_hold_results(query_of(entry)) and not self._workers.is_read_only
         self._request: tuple[int, int] | None = None
@@ -300,19 +303,24 @@ class _Wait:
         return is_processed
 
     def _is_released(self) -> bool:
-        """Request the results that only wait for idle partitions, and return whether they were emitted."""
+        """Request the results that only wait for idle partitions, and return whether to stop waiting."""
         name, now_ms = self._entry.name, runtime_of(self._cluster).clock.monotonic_ms()
         if self._request is None:
             try:
                 self._statuses.update(name, lambda status: replace(status, requested=status.requested + 1))
             except AuthorizationError:
+                self._warn("can hold results back for idle partitions, and this user may not request them")
                 return True
             self._request = self._statuses.get(name).requested, now_ms
         number, since_ms = self._request
         assigned = [str(tp) for member in self._group.runners() for tp in member.assignment]
         released = self._statuses.get(name).released
-        is_released = bool(assigned) and all(released.get(tp, 0) >= number for tp in assigned)
-        return is_released or now_ms - since_ms >= RELEASE_MS_MAX
+        if assigned and all(released.get(tp, 0) >= number for tp in assigned):
+            return True
+        if now_ms - since_ms < RELEASE_MS_MAX:
+            return False
+        self._warn("has not confirmed that it emitted the results that wait for idle partitions")
+        return True
 
     def _is_stalled(self) -> bool:
         """Return whether a read-only cluster should stop waiting. Any other cluster raises an error then."""
@@ -335,8 +343,8 @@ class _Wait:
         self._warn("is not running" if error is None else f"has failed ({error})")
         return False
 
-    def until_visible(self) -> bool:
-        """Wait until no open transaction hides committed results. Warn and return False if one remains.
+    def until_visible(self) -> None:
+        """Wait until no open transaction hides committed results. Warn if one remains.
 
         A transaction's offsets can become visible before its records, and the last transaction of a process
         that was killed stays open until it times out.
@@ -347,8 +355,8 @@ class _Wait:
         while ends and any(end < ends[tp] for tp, end in self._consumer.end_offsets(list(ends)).items()):
             if next(waits) >= limit_ms:
                 self._warn(f"writes to {self._group.output}, where a transaction is still open")
-                return False
-        return True
+                return
 
     def _warn(self, problem: str) -> None:
+        self.has_warned = True
         warn([ResultWarning(f"the result may be out of date: query {self._entry.name} {problem}", 0)])

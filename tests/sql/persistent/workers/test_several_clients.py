@@ -15,6 +15,7 @@ import streamlog
 from streamlog.backends.local.opening import open_guest
 from streamlog.errors import GroupAuthorizationError, SqlError, StreamProcessingError
 from streamlog.sql.functions.registry import FUNCTIONS
+from streamlog.sql.persistent.workers import catch_up, worker
 from streamlog.sql.persistent.workers.query_group import QueryGroup
 from tests.waiting import until
 
@@ -172,6 +173,19 @@ def test_final_results_are_released_for_other_clients(local):
     """)
     local.other.sql("INSERT INTO clicks (id, rowtime) VALUES ('ann', 100), ('ann', 200), ('ann', 5000)")
     assert rows(local.other, "SELECT id, n FROM closed") == [("ann", 2)]
+
+
+def test_every_select_warns_while_the_release_is_unconfirmed(local, monkeypatch):
+    monkeypatch.setattr(catch_up, "RELEASE_MS_MAX", 0)
+    monkeypatch.setattr(worker.Worker, "check_requests", lambda self: None)
+    local.service.sql("""
+        CREATE TABLE closed AS SELECT id, COUNT(*) FROM clicks WINDOW TUMBLING (SIZE 1 SECOND) GROUP BY id EMIT FINAL;
+        INSERT INTO clicks (id, rowtime) VALUES ('ann', 100);
+        SELECT * FROM closed
+    """)
+    for _ in range(2):
+        (warning,) = local.other.sql("SELECT * FROM closed").warnings
+        assert "query closed has not confirmed" in warning.message
 
 
 def test_functions_are_needed_only_where_the_query_runs(local, monkeypatch):
