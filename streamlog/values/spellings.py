@@ -119,6 +119,24 @@ def scaled_like(value: Any, model: Any) -> Any:
     return found if found == value else value
 
 
+def omitted_default(key: Any, stored: Any) -> str | None:
+    """Return a dataclass field of a key that has a default, and that the JSON value of a stored key lacks."""
+    if isinstance(key, (tuple, list)) and isinstance(stored, list):
+        return next(filter(None, map(omitted_default, key, stored)), None)
+    if not isinstance(stored, dict):
+        return None
+    if not isinstance(key, dict):
+        names = getattr(key, "__dataclass_fields__", ())
+        cls, key = (
+            type(key),
+            {name: item for name, item in getattr(key, "__dict__", {}).items() if name in names},
+        )
+        for name in key:
+            if name not in stored and getattr(cls, name, None) is not None:
+                return f"{cls.__name__}.{name}"
+    return omitted_default(list(key.values()), [stored.get(name) for name in key])
+
+
 class NumberSpellings:
     """Detects computed keys whose numbers or times are spelled so that equal ones can have different bytes.
 

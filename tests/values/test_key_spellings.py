@@ -3,6 +3,7 @@
 import json
 import sqlite3
 from contextlib import closing
+from dataclasses import dataclass
 from decimal import Decimal
 from math import inf, nan
 from uuid import UUID
@@ -113,19 +114,59 @@ def test_bare_avro_bytes_give_a_warning(cluster):
         send(cluster, b"abc", 0, serde.avro(bytes))
 
 
+def count_in_two_runs(cluster, step, keys):
+    for partition in (0, 1):
+        send(cluster, None, partition)
+        app = Streams(cluster, "app")
+        stream, key = (
+            app.stream("t", value="json").flat_map(lambda value: range(len(keys[0]))),
+            keys[partition].__getitem__,
+        )
+        (stream.group_by(key) if step == "group_by" else stream.rekey(key).group_by_key()).count("n")
+        app.run(stop_at_end=True)
+
+
 @pytest.mark.parametrize("step", ["group_by", "rekey"])
 @pytest.mark.parametrize(
     ("keys", "warnings"),
     [([1, 1.0], 1), ([HALF, PADDED], 1), ([1, 2], 0), (["1", "1.0"], 0), ([b"\xff", 1], 0)],
 )
 def test_aggregation_compares_keys_with_those_of_an_earlier_run(cluster, caplog, step, keys, warnings):
-    for partition in (0, 1):
-        send(cluster, None, partition)
-        app = Streams(cluster, "app")
-        stream, key = app.stream("t", value="json"), lambda value: keys[value["n"]]
-        (stream.group_by(key) if step == "group_by" else stream.rekey(key).group_by_key()).count("n")
-        app.run(stop_at_end=True)
+    count_in_two_runs(cluster, step, [[key] for key in keys])
     assert caplog.text.count("have numbers such as") == warnings
+
+
+@dataclass(frozen=True)
+class Customer:
+    id: int
+    region: str = "eu"
+
+
+@pytest.mark.parametrize("step", ["group_by", "rekey"])
+@pytest.mark.parametrize(
+    ("keys", "warnings"),
+    [
+        ([{"id": 1}, Customer(1)], 1),
+        ([("a", {"of": {"id": 1}}), ("a", {"of": Customer(1)})], 1),
+        ([Customer(1, "us"), Customer(1)], 0),
+        ([{"id": 1}, {"id": 1, "region": "eu"}], 0),
+    ],
+)
+def test_aggregation_warns_if_stored_keys_lack_a_default(cluster, caplog, step, keys, warnings):
+    # A store is sampled when its partition first gets a row, so there are keys for both partitions.
+    count_in_two_runs(cluster, step, [[(number, key) for number in range(8)] for key in keys])
+    assert caplog.text.count("include Customer.region") == warnings
+
+
+@pytest.mark.parametrize(("column", "warnings"), [("price", 1), ("code", 1), ("number", 0)])
+def test_pull_join_warns_if_an_undeclared_key_can_have_other_spellings(cluster, column, warnings):
+    send(cluster, b"7", 1)
+    cluster.sql("""
+        CREATE STREAM s (price DECIMAL(4, 1), code BYTES, number INT) WITH (partitions=2);
+        INSERT INTO s VALUES (7.0, TO_BYTES('7', 'utf8'), 7)
+    """)
+    result = cluster.sql(f"SELECT t.n FROM s JOIN t ON s.{column} = t.key")
+    assert (len(result), str(result.warnings).count("can miss rows")) == (1 - warnings, warnings)
 
 
 def test_copying_keys_of_two_versions_needs_a_reader_schema(cluster):

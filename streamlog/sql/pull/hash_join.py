@@ -37,6 +37,11 @@ _MIXED_BOOLEANS: Final = ResultWarning(
     "in an expression; CAST both sides to one type",
     0,
 )
+_MIXED_STRINGS: Final = ResultWarning(
+    "a join compares undeclared strings with DOUBLE, DECIMAL or BYTES values, so it can miss rows, such as '7.50' "
+    "for 7.5; CAST both sides to one type",
+    0,
+)
 Blocks = Iterator[tuple[int, Block]]
 
 
@@ -153,7 +158,7 @@ class KeyIndex:
         conversions = self._conversions.get(kinds)
         if conversions is None:
             pairs = zip(self._types, kinds, strict=True)
-            conversions = self._conversions[kinds] = tuple(_conversion({*own, kind}) for own, kind in pairs)
+            conversions = self._conversions[kinds] = tuple(_conversion(own, {kind}) for own, kind in pairs)
         table, is_unique = self._table(conversions)
         if any(conversions):
             found = table.get(_keys([[value] for value in key], 1, conversions)[0])
@@ -169,7 +174,7 @@ class KeyIndex:
         If keys have several held rows, `narrow` takes the list of each row and can omit some from it.
         """
         conversions = tuple(
-            _conversion(types | set(map(type, representatives(column))))
+            _conversion(types, set(map(type, representatives(column))))
             for types, column in zip(self._types, columns, strict=True)
         )
         table, is_unique = self._table(conversions)
@@ -201,8 +206,11 @@ class KeyIndex:
         return table, False
 
 
-def _conversion(types: set[type]) -> str:
-    """Return the conversion after which Python's equality is SQL's for values of these types."""
+def _conversion(held: set[type], streamed: set[type]) -> str:
+    """Return the conversion after which Python's equality is SQL's for the types of the two sides."""
+    types = held | streamed
+    if str in held ^ streamed and (streamed if str in held else held) & {float, Decimal, bytes}:
+        warn([_MIXED_STRINGS])
     kinds = {int if kind in (float, Decimal) else kind for kind in types - {type(None)}}
     if {bool, int} < kinds:
         warn([_MIXED_BOOLEANS])

@@ -1,4 +1,4 @@
-"""Warn about computed keys in which equal numbers or times can have different bytes, such as 1 and 1.0."""
+"""Warn about computed keys that are equal but can have different bytes, such as 1 and 1.0."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.batch import types_in
 from streamlog.values.keys import value_of
-from streamlog.values.spellings import NumberSpellings
+from streamlog.values.spellings import NumberSpellings, omitted_default
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
@@ -25,6 +25,9 @@ class KeyNumbers:
         self._step, self._program = step, program
         self._spellings: NumberSpellings | None = NumberSpellings(types_in)
         self._stored: list[Any] = []
+        self._example: Any = None
+        """A computed key, whose fields are compared with those of the stored keys in `_unchecked`."""
+        self._unchecked: list[Any] = []
         self.needs_encoding = False
         """Whether a batch must be grouped by the bytes of its keys, as the store is, instead of with `==`."""
 
@@ -36,6 +39,7 @@ class KeyNumbers:
         for key in filter(None, stored) if self._spellings is not None else ():
             with suppress(UnicodeDecodeError, InvalidOperation):
                 value = value_of(key)
+                self._unchecked.append(value)
                 self._stored.append(Decimal(value) if key[:1] == b'"' else value)
         self.check(())
 
@@ -44,6 +48,7 @@ class KeyNumbers:
         spellings, program = self._spellings, self._program
         if spellings is None or (program is not None and program.is_query):
             return
+        self._check_fields(keys)
         pair = spellings.conflict(keys)
         if not pair and self._stored and spellings.has_numbers:
             stored, self._stored = self._stored, []
@@ -71,3 +76,19 @@ class KeyNumbers:
                 else "Convert them to one type and scale, for example with float() or Decimal.quantize(), "
                 "and add 0 to remove the sign of -0.0",
             )
+
+    def _check_fields(self, keys: Sequence[Any]) -> None:
+        """Warn if the store has keys from before their dataclass gained a field, or stored its defaults."""
+        if self._example is None:
+            self._example = next((key for key in keys if key is not None), None)
+        while self._example is not None and self._unchecked:
+            if field := omitted_default(self._example, self._unchecked.pop()):
+                self._spellings = None
+                Logger("streamlog.streams").log(
+                    WARNING,
+                    "the keys of %s include %s, but the store has keys without that field, which are separate "
+                    "groups. Rebuild the store with app.reset(), or group by a dict of the stored fields",
+                    self._step,
+                    field,
+                )
+                return
