@@ -2,12 +2,14 @@
 
 Pages link to files outside docs/, such as the examples and the changelog, but MkDocs publishes only docs/.
 These hooks add those files to the site under repository/ and adjust the links in both directions.
+They also draw Mermaid state diagrams, whose renderer the theme would load from the internet.
 """
 
 from __future__ import annotations
 
 import posixpath
 import re
+from html import escape
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,8 @@ from mkdocs.structure.pages import Page
 ROOT = Path(__file__).resolve().parents[1]
 PUBLISHED = ("README.md", "CHANGELOG.md", "CONTRIBUTING.md", "LICENSE", "examples/**/*.py")
 CODE_OR_LINK = re.compile(r"^```.*?^```$|`[^`\n]*`|\]\((?P<path>[\w./-]+)(?=[#)])", re.MULTILINE | re.DOTALL)
+STATE_DIAGRAM = re.compile(r"^```mermaid\nstateDiagram-v2\n(.*?)^```$", re.MULTILINE | re.DOTALL)
+TRANSITION = re.compile(r"(\S+) --> ([^\s:]+)(?:: (.*))?")
 
 # The page for each published file, by the file's path in the repository.
 PAGES = {
@@ -54,7 +58,30 @@ def on_page_markdown(markdown: str, page: Page, **_: Any) -> str:
         target = PAGES.get(target, target.removeprefix("docs/"))
         return "](" + posixpath.relpath(target, posixpath.dirname(uri) or ".")
 
-    return CODE_OR_LINK.sub(convert, markdown)
+    return STATE_DIAGRAM.sub(lambda match: draw_states(match[1]), CODE_OR_LINK.sub(convert, markdown))
+
+
+def draw_states(source: str) -> str:
+    """Return an SVG with a column for each state, and a row with an arrow for each transition."""
+    transitions = TRANSITION.findall(source)
+    states = dict.fromkeys(state for transition in transitions for state in transition[:2] if state != "[*]")
+    width, height = 860, 50 + 32 * len(transitions)
+    columns = {state: round(width * (number + 0.5) / len(states)) for number, state in enumerate(states)}
+    shapes = [
+        f'<text class="state" x="{x}" y="16">{escape(state)}</text><path class="column" d="M{x} 24V{height}"/>'
+        for state, x in columns.items()
+    ]
+    for number, (before, after, label) in enumerate(transitions):
+        y = 54 + 32 * number
+        start = columns[after] - 40 if before == "[*]" else columns[before]
+        end = start + 40 if after == "[*]" else columns[after]
+        line = f"m0 -10h24v10H{end}" if start == end else f"H{end}"
+        back = -7 if start < end else 7
+        label = label or ("start" if before == "[*]" else "end" if after == "[*]" else "")
+        shapes.append(f'<path d="M{start} {y}{line}m{back} -4L{end} {y}l{back} 4"/>')
+        shapes.append(f'<text x="{(start + end) // 2}" y="{y - 8}">{escape(label)}</text>')
+    attributes = f'viewBox="0 0 {width} {height}" role="img" aria-label="{escape(" ".join(source.split()))}"'
+    return f'<div class="states"><svg {attributes}>{"".join(shapes)}</svg></div>'
 
 
 class HideCatchAll(griffe.Extension):
