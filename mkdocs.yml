@@ -29,8 +29,9 @@ validation:
 
 markdown_extensions:
   - admonition
-  - pymdownx.highlight
-  - pymdownx.superfences  # Mermaid diagrams are shown as source, because Material loads their renderer from a CDN.
+  - pymdownx.highlight:
+      pygments_lang_class: true
+  - pymdownx.superfences
   - toc:
       permalink: true
       slugify: !!python/object/apply:pymdownx.slugs.slugify {kwds: {case: lower}}  # The same anchors as on GitHub.
@@ -60,20 +61,33 @@ plugins:
 nav:
   - Getting started:
       - Overview: index.md
-      - Quickstart: quickstart.md
+      - installation.md
+      - quickstart.md
+      - Tutorial: tutorial.md
+      - Concepts and glossary: concepts.md
+  - How-to guides:
+      - Add a worker: how-to/add-a-worker.md
+      - Retry and handle dead letters: how-to/retry-and-dead-letters.md
+      - Keep a read model: how-to/keep-a-read-model.md
+      - Event sourcing: how-to/event-sourcing.md
+      - Transactional outbox: how-to/transactional-outbox.md
+      - Ship logs to OpenSearch: how-to/ship-logs.md
+      - Deploy: how-to/deploy.md
+      - Change a running application: how-to/change-a-running-application.md
+      - Back up and restore: how-to/back-up-and-restore.md
+      - Erase a user: how-to/erase-a-user.md
+      - Move to Apache Kafka: how-to/move-to-kafka.md
+  - Topics:
       - Producing and consuming: guide.md
-      - Differences from Kafka: differences-from-kafka.md
-  - Guides:
       - Transactions and exactly-once: transactions.md
       - Testing, Testcontainers and fault injection: testing.md
       - Durability, fsync and backups: durability.md
-      - Erasing data: erasing-data.md
       - Multiple processes: processes.md
-      - Deployment: deployment.md
+      - deployment.md
       - asyncio: asyncio.md
       - Streams, windows and event time: streams.md
       - Operating streams applications: streams-operations.md
-      - Deploying a change: streams-deploying.md
+      - streams-deploying.md
       - SQL:
           - Overview and pull queries: sql.md
           - Streams, tables and formats: sql-streams.md
@@ -113,6 +127,7 @@ nav:
       - Errors: errors.md
       - Metrics: metrics.md
       - Performance: performance.md
+      - differences-from-kafka.md
       - Changelog: repository/CHANGELOG.md
   - Internals:
       - internals/architecture.md

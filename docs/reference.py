@@ -667,6 +667,7 @@ def checkers_table() -> Iterator[str]:
 
 SHARED_BY_ALL = {"help", "dir", "json", "quiet", "debug"}
 SHARED_COMMANDS_MIN = 3
+REPEATED_OPTIONS_MIN = 4
 """An option with identical help in at least this many commands is documented once, above them."""
 
 
@@ -698,27 +699,36 @@ def commands() -> Iterator[str]:
     yield "| Option | Description | Commands |"
     yield "|---|---|---|"
     for option, names in shared_options().items():
-        yield f"{option} {', '.join(f'`{name}`' for name in names)} |"
+        yield f"{option} {', '.join(f'`{name}`' for name in with_families(names))} |"
     yield ""
+    earlier: dict[str, list[str]] = {}
     for name, parser in all_commands().items():
-        yield from command(name, parser)
+        yield from command(name, parser, earlier)
+
+
+def with_families(names: list[str]) -> list[str]:
+    """Replace the subcommands of a command with its name, if all of them are listed."""
+    incomplete = {name.split()[0] for name in all_commands() if name not in names}
+    return list(dict.fromkeys(name if name.split()[0] in incomplete else name.split()[0] for name in names))
 
 
 def subparsers(parser: argparse.ArgumentParser) -> Iterator[tuple[str, argparse.ArgumentParser]]:
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
-            yield from action.choices.items()
+            names: dict[argparse.ArgumentParser, str] = {}
+            for name, below in action.choices.items():
+                names.setdefault(below, name)  # the later names are aliases
+            yield from ((name, below) for below, name in names.items())
 
 
-def command(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
+def command(name: str, parser: argparse.ArgumentParser, earlier: dict[str, list[str]]) -> Iterator[str]:
+    """Describe a command, and add its table rows to `earlier`, so that later commands can refer to them."""
     own = [
         action
         for action in parser._actions
         if action.dest not in SHARED_BY_ALL and action.help != argparse.SUPPRESS
     ]
     usage = ["streamlog", name]
-    if any(action.option_strings for action in own):
-        usage.append("[options]")
     for action in own:
         if not action.option_strings:
             what = str(action.metavar or action.dest)
@@ -727,13 +737,19 @@ def command(name: str, parser: argparse.ArgumentParser) -> Iterator[str]:
             )
     yield f"### {name}"
     yield ""
-    yield "```"
-    yield " ".join(usage)
-    yield "```"
-    yield ""
+    if len(usage) > 2:  # otherwise it would repeat the heading
+        yield f"`{' '.join(usage)}`"
+        yield ""
     yield (parser.description or "").partition("\n\n")[0]  # --help has the rest and the examples
     shared = shared_options()
     options = [row(one) for one in own if (one.option_strings or one.help) and row(one) not in shared]
+    for other, rows in earlier.items():
+        same = [one for one in own if one.option_strings and row(one) in options and row(one) in rows]
+        if len(same) >= REPEATED_OPTIONS_MIN:
+            flags = ", ".join(f"`{one.option_strings[0]}`" for one in same)
+            options = [one for one in options if one not in map(row, same)]
+            options.append(f"| {flags} | as in [{other}](#{other.replace(' ', '-')}) |")
+    earlier[name] = options
     if options:
         yield ""
         yield "| Option | Description |"

@@ -76,7 +76,8 @@ def test_files_named_in_code_exist(page: Path) -> None:
 def test_files_named_without_their_folder_exist(page: Path) -> None:
     """Check that a bare file name such as `turn.py` exists somewhere in the project."""
     named = set(re.findall(r"`(\w+\.py)`", without_code(page.read_text())))
-    assert sorted(named - file_names()) == []
+    written_by_the_reader = set(re.findall(r"^# (\w+\.py)$", page.read_text(), re.MULTILINE))
+    assert sorted(named - file_names() - written_by_the_reader) == []
 
 
 def test_every_page_can_be_reached_from_the_readme() -> None:
@@ -123,9 +124,17 @@ def test_broken_link_is_detected(tmp_path: Path) -> None:
 # -- the README's two commands -----------------------------------------------------------------------------
 
 
-def test_no_page_installs_the_unrelated_pypi_package() -> None:
+def test_pages_install_from_the_root_of_a_clone() -> None:
+    """The project is not on PyPI, where `streamlog` is unrelated, and a clone can have any name."""
     for page in PAGES:
-        assert not re.search(r"pip install (-\S+ )*['\"]?streamlog(?![-\w])", page.read_text()), page
+        assert not re.search(r"pip install (-\S+ )*['\"]?(\./)?streamlog", page.read_text()), page
+
+
+def test_installation_page_lists_every_extra() -> None:
+    declared = (ROOT / "pyproject.toml").read_text().split("[project.optional-dependencies]")[1]
+    extras = re.findall(r"^(\w+) =", declared.split("\n[")[0], re.MULTILINE)
+    cells = re.findall(r"^\| (`.*?) \|", (ROOT / "docs/installation.md").read_text(), re.MULTILINE)
+    assert sorted(CODE.findall(" ".join(cells))) == sorted(extras)
 
 
 def test_readme_has_the_demo_and_test_commands() -> None:

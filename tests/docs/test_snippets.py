@@ -4,8 +4,13 @@
     ```console    Bash runs each line that starts with `$ `, with `streamlog` on the PATH. Other lines are output.
     ```text       Directly after a python block, this is its expected output. `...` matches anything.
     <!-- not run: REASON -->     Skips the next block.
+    <!-- walkthrough -->         All later blocks of the page run in order, whatever their headings.
+    <!-- background -->          The next block's commands keep running. The test waits for the output shown.
+    <!-- eventually -->          The next block's commands are repeated until they print the output shown.
+    <!-- Ctrl-C: WORD -->        Interrupts the background command that contains the word.
 
-A python block that defines `test_` functions is also run with pytest.
+A python block that starts with `# NAME.py` is saved as that file instead of being run, and one that starts
+with `# NAME.py, continued` is appended to it. Any other that defines `test_` functions is also run with pytest.
 """
 
 from __future__ import annotations
@@ -16,6 +21,7 @@ import os
 import re
 import subprocess
 import sys
+import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -23,14 +29,18 @@ from typing import Any, NamedTuple
 import pytest
 
 from streamlog.backends.local.opening import close_all
+from tests.docs.terminals import SECONDS_MAX, Terminals
+from tests.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 LANGUAGES = {"python", "console", "text", "bash", "mermaid", "ini", "toml", "yaml", ""}
-CONSOLE_SECONDS = 60
 
 FENCE = re.compile(r"^```(\S*)$")
 NOT_RUN = re.compile(r"^<!-- not run:(.*)-->$")
+CTRL_C = re.compile(r"^<!-- Ctrl-C: (.+) -->$")
+MODE = re.compile(r"^<!-- (background|eventually) -->$")
+FILE = re.compile(r"# (\w+\.py)(, continued)?\n")
 
 
 class Block(NamedTuple):
@@ -41,6 +51,7 @@ class Block(NamedTuple):
     text: str
     shown: str | None = None
     """The expected output, from the text block that directly follows."""
+    mode: str = ""
 
 
 class Section(NamedTuple):
@@ -59,7 +70,7 @@ def sections(page: str, text: str) -> list[Section]:
     """Return the sections that have runnable blocks. Raise ValueError for an invalid fence or marker."""
     found = [Section(page, "", [])]
     lines = text.splitlines()
-    at, skip = 0, False
+    at, skip, mode, is_walkthrough = 0, False, "", False
     python_end = -1  # the closing line of the last python block, or -1 once other content has followed it
     while at < len(lines):
         line = lines[at]
@@ -71,14 +82,21 @@ def sections(page: str, text: str) -> list[Section]:
                 if not marker[1].strip():
                     raise ValueError(f"{page}:{at + 1}: the 'not run' marker needs a reason")
                 skip = True
-            elif line.startswith("#"):
+            elif line == "<!-- walkthrough -->":
+                is_walkthrough = True
+            elif chosen := MODE.match(line):
+                mode = chosen[1]
+            elif interrupt := CTRL_C.match(line):
+                found[-1].blocks.append(Block("Ctrl-C", at + 1, interrupt[1]))
+            elif line.startswith("#") and not is_walkthrough:
                 found.append(Section(page, line.lstrip("# "), []))
             if line and not marker:
                 python_end = -1
             at += 1
             continue
         end = lines.index("```", at + 1)
-        block = Block(fence[1], at + 2, "\n".join(lines[at + 1 : end]) + "\n")
+        block = Block(fence[1], at + 2, "\n".join(lines[at + 1 : end]) + "\n", mode=mode)
+        mode = ""
         if block.language not in LANGUAGES:
             raise ValueError(f"{page}:{at + 1}: unknown language {block.language!r}")
         blocks = found[-1].blocks
@@ -137,27 +155,32 @@ def commands(block: Block) -> Iterator[tuple[int, str, str]]:
         yield line, command, shown
 
 
-def run_console(section: Section, block: Block, path: str) -> None:
+def start_command(where: str, command: str, shown: str, terminals: Terminals) -> None:
+    log = terminals.start(command)
+    until(
+        lambda: matches(shown.rstrip("\n") + "...", log.read_text()),
+        lambda: f"{where} shows\n{shown}\nbut the actual output is\n{log.read_text()}",
+        SECONDS_MAX,
+    )
+
+
+def run_console(section: Section, block: Block, terminals: Terminals) -> None:
     for line, command, shown in commands(block):
-        done = subprocess.run(
-            ["bash", "-c", command],
-            capture_output=True,
-            text=True,
-            timeout=CONSOLE_SECONDS,
-            env={**os.environ, "PATH": f"{path}{os.pathsep}{os.environ['PATH']}", "COLUMNS": "200"},
-        )
-        where = f"{section.page}:{line} $ {command}"
+        where, shown = f"{section.page}:{line} $ {command}", terminals.with_free_ports(shown)
+        if block.mode == "background":
+            start_command(where, command, shown, terminals)
+            continue
+        deadline = time.monotonic() + SECONDS_MAX
+        done = terminals.run(command)
+        while block.mode == "eventually" and not matches(shown, done.stdout) and time.monotonic() < deadline:
+            done = terminals.run(command)
         assert done.returncode == 0, f"{where}\n{done.stdout}{done.stderr}"
         check_output(where, shown, done.stdout)
 
 
 def run_section(section: Section, directory: Path) -> None:
     """Run a section's blocks in a new directory."""
-    tools = directory / "tools"
-    tools.mkdir()
-    shim = tools / "streamlog"
-    shim.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m streamlog "$@"\n')
-    shim.chmod(0o755)
+    terminals = Terminals(directory / "tools")
     workdir = directory / "place"
     workdir.mkdir()
     before = Path.cwd()
@@ -167,11 +190,17 @@ def run_section(section: Section, directory: Path) -> None:
     sys.modules[name] = module  # dataclasses and msgspec look up annotations there
     try:
         for block in section.blocks:
-            if block.language == "python":
-                run_python(section, block, module.__dict__)
+            if block.language == "Ctrl-C":
+                terminals.interrupt(block.text)
+            elif block.language == "console":
+                run_console(section, block, terminals)
+            elif named := FILE.match(block.text):
+                with open(named[1], "a" if named[2] else "w") as file:
+                    file.write(block.text)
             else:
-                run_console(section, block, str(tools))
+                run_python(section, block, module.__dict__)
     finally:
+        terminals.close()
         close_all()
         os.chdir(before)
         del sys.modules[name]
@@ -193,9 +222,10 @@ def test_snippets(section: Section, tmp_path: Path) -> None:
 
 
 def test_there_are_snippets() -> None:
-    assert {"README.md", "docs/guide.md", "docs/durability.md", "docs/command-line.md"} <= {
-        s.page for s in ALL
-    }
+    guides = {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/how-to/*.md")}
+    guides.remove("docs/how-to/deploy.md")  # tests/examples/test_order_service.py runs its files
+    expected = {"README.md", "docs/tutorial.md", "docs/guide.md", "docs/command-line.md", *guides}
+    assert expected <= {section.page for section in ALL}
     assert sum(len(section.blocks) for section in ALL) > 25
 
 
@@ -209,6 +239,8 @@ def test_there_are_snippets() -> None:
         "```console\n$ echo one\ntwo\n```\n",
         "```console\n$ echo one\n$ true\n```\n",
         "```console\n$ false\n```\n",
+        "```python\n# one.py\nprint(1)\n```\n```console\n$ python one.py\n2\n```\n",
+        "<!-- background -->\n```console\n$ echo up\nup\n```\n```console\n$ false\n```\n",
         "```python\nx = 1\n```\n# Other\n```python\nx\n```\n",
     ],
 )
