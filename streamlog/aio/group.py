@@ -254,6 +254,19 @@ class ConsumerGroup:
                 await self._workers.call(run.letters.close)
         return run.recorder.report()
 
+    def report(self) -> Report:
+        """Report the performance of the current or most recent `run` or `process` with this object.
+
+        The report covers the committed work, even if the run ended with a cancellation or an error.
+
+        Returns:
+            The throughput and latency of the run.
+
+        Raises:
+            IllegalStateError: No run has been started.
+        """
+        return self._blocking.report()
+
     def stop(self) -> None:
         """Stop a running `run()` or `cluster.process()`.
 

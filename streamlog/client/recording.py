@@ -3,14 +3,17 @@
     committed batches --Recorder--> Measurements --combine (for several processes)--> Report
 
 Invariants:
- 1. The cost is per batch, not per record: only a sample of each batch's timestamps is read.
+ 1. The cost is per batch, not per record: only a sample of each batch's timestamps is read. The exception
+    is the duration of each call of a handler, because a sample would miss the slow calls.
  2. Memory use does not depend on the length of the run.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from math import expm1, log
+from math import ceil, expm1, log
+from operator import sub
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -40,6 +43,15 @@ class Distribution(msgspec.Struct):
         weights[bucket] = weights.get(bucket, 0) + weight
         if us > self.max_us:
             self.max_us = us
+
+    def add_all(self, durations_ns: Iterable[int]) -> None:
+        """Add durations in nanoseconds, with one update for each bucket."""
+        ordered, start = sorted(durations_ns), 0
+        while start < len(ordered):
+            bucket = int(log(ordered[start] // 1_000 + 1) * BUCKETS_PER_LOG)
+            end = bisect_left(ordered, ceil(expm1((bucket + 1) / BUCKETS_PER_LOG)) * 1_000, start + 1)
+            self.add(ordered[end - 1] // 1_000, end - start)
+            start = end
 
     def include(self, other: Distribution) -> None:
         """Add all durations of another histogram."""
@@ -77,6 +89,7 @@ class Measurements(msgspec.Struct, kw_only=True):
     end_to_end: Distribution = msgspec.field(default_factory=Distribution)
     processing: Distribution = msgspec.field(default_factory=Distribution)
     commits: Distribution = msgspec.field(default_factory=Distribution)
+    handler: Distribution = msgspec.field(default_factory=Distribution)
     skipped: int = 0
     missed: int = 0
     late: int | None = None
@@ -99,6 +112,7 @@ class Measurements(msgspec.Struct, kw_only=True):
             end_to_end_latency=self.end_to_end.latency(),
             processing_latency=self.processing.latency(),
             commit_latency=self.commits.latency(),
+            handler_latency=self.handler.latency(),
             skipped=self.skipped,
             missed=self.missed,
             late=self.late,
@@ -150,6 +164,7 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
         whole.end_to_end.include(part.end_to_end)
         whole.processing.include(part.processing)
         whole.commits.include(part.commits)
+        whole.handler.include(part.handler)
         for name, partitions in part.stores.items():
             whole.stores.setdefault(name, {}).update(partitions)
     return whole
@@ -214,16 +229,25 @@ class Recorder:
 class HandlerRecorder(Recorder):
     """Records a run of `ConsumerGroup.run` or `Cluster.process`, in which each poll is a batch."""
 
-    def __init__(self, name: str, clock: Clock) -> None:
+    def __init__(self, name: str, clock: Clock, has_output: bool) -> None:
         super().__init__(name, clock)
+        self._has_output = has_output
         self._written = 0
+        self._final: Report | None = None
 
     def add_poll(
-        self, records: Sequence[Record], started_us: int, handled_us: int, skipped: int, written: int = 0
+        self,
+        records: Sequence[Record],
+        started_us: int,
+        handled_us: int,
+        skipped: int,
+        written: int,
+        times_ns: Sequence[int],
     ) -> None:
         """Record one or more records that were just committed.
 
         `started_us` and `handled_us` are the monotonic times at which handling them began and ended.
+        `times_ns` has the time before the first call of the handler, and the time after each.
         """
         size, commit_us = len(records), self.clock.monotonic_us() - handled_us
         sample = [record.timestamp for record in records[:: size // SAMPLE_RECORDS + 1]]
@@ -231,12 +255,19 @@ class HandlerRecorder(Recorder):
             self.measured.records += size
             self.measured.skipped += skipped
             self._written += written
+            self.measured.handler.add_all(map(sub, times_ns[1:], times_ns))
             self.add_batch(size, handled_us - started_us, commit_us)
             self.add_timestamps(sample, size, self.clock.wall_ns() // 1_000)
 
-    def report(self, *, has_output: bool = False) -> Report:
+    def close(self) -> None:
+        """End the run. The report no longer changes."""
+        self._final = self.report()
+
+    def report(self) -> Report:
         """Return the report, with the handler as its only step."""
+        if self._final is not None:
+            return self._final
         with self.lock:
-            measured, written = self.snapshot(), self._written if has_output else None
+            measured, written = self.snapshot(), self._written if self._has_output else None
         measured.steps = [StepReport("handler", measured.records, written, measured.processing_us / 1e6)]
         return measured.report()

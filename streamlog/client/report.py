@@ -10,7 +10,7 @@ from typing import Final
 
 import msgspec
 
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import plural, readable
 
 NAME_CHARACTERS_MAX: Final = 60
 """Longer step and store names are truncated in the text form of a report."""
@@ -38,7 +38,7 @@ class StepReport(msgspec.Struct, frozen=True):
     """The work of one step, summed over all partitions.
 
     Attributes:
-        name: The step and its arguments, such as `"map(parse)"`.
+        name: The step and its arguments, such as `"map(parse)"` or `"map(lambda at app.py:12)"`.
         records_in: The number of records that the step received.
         records_out: The number of records that it passed on or wrote, or `None` for the handler of
             `ConsumerGroup.run`. Grouping and aggregating steps combine the records of a key within a batch.
@@ -80,8 +80,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         seconds: The duration of the run, including joining the group, restoring state and waiting for input.
         records_per_second: `records` divided by `seconds`, or `None` if no time has passed.
         batches: The number of batches committed.
-        processing_seconds: The time spent processing batches, summed over all workers. It excludes reading
-            records and extracting their event times.
+        processing_seconds: The time spent processing batches, summed over all workers. It includes
+            extracting event times, but not reading records.
         commit_seconds: The time spent writing output and committing, summed over all workers.
         end_to_end_latency: The time from a record's timestamp, which its producer sets, to the commit of its
             results. It covers a sample of the records whose timestamps are within the run, and is `None` if
@@ -96,6 +96,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         stores: The state stores.
         missed: The number of input records that were deleted, for example by retention, before they were read.
             It is a difference of offsets, so it includes any transaction markers among them.
+        handler_latency: The time that the handler took for each record, including any retries. It is `None`
+            for a streams application, whose steps work on whole batches.
 
     Example:
         ```python
@@ -121,6 +123,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     steps: tuple[StepReport, ...]
     stores: tuple[StoreReport, ...]
     missed: int = 0
+    handler_latency: Latency | None = None
 
     def to_json(self) -> str:
         """Convert the report to JSON.
@@ -131,7 +134,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
         return msgspec.json.encode(self).decode()
 
     def __str__(self) -> str:
-        rate = "" if self.records_per_second is None else f" ({_rate(self.records_per_second)} records/s)"
+        rate = "" if self.records_per_second is None else f" ({rate_text(self.records_per_second)} records/s)"
         omitted = {"skipped": self.skipped, "late": self.late, "dropped": self.dropped}
         omitted["missed (deleted before they were read)"] = self.missed or None
         summary = [
@@ -145,18 +148,26 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
             _latency_row("processing", self.processing_latency),
             _latency_row("commit", self.commit_latency),
         ]
-        steps = [(step.name, step.records_in, step.records_out, step.seconds * 1_000) for step in self.steps]
+        if self.handler_latency is not None:
+            latencies.append(_latency_row("handler, per record", self.handler_latency))
         stores = [(store.name, store.entries, store.estimated_bytes) for store in self.stores]
         sections = [
             "\n".join(summary),
-            _table(("latency", "count", "p50 ms", "p95 ms", "p99 ms", "max ms"), latencies),
-            _table(("step", "records in", "records out", "ms"), steps),
-            _table(("store", "entries", "estimated bytes"), stores),
+            text_table(("latency", "count", "p50 ms", "p95 ms", "p99 ms", "max ms"), latencies),
+            steps_text(self.steps),
+            text_table(("store", "entries", "estimated bytes"), stores),
         ]
         return "\n\n".join(filter(None, sections))
 
 
-def _rate(per_second: float) -> str:
+def steps_text(steps: Sequence[StepReport]) -> str:
+    """Format the table of steps."""
+    rows = [(step.name, step.records_in, step.records_out, step.seconds * 1_000) for step in steps]
+    return text_table(("step", "records in", "records out", "ms"), rows)
+
+
+def rate_text(per_second: float) -> str:
+    """Format a rate with at least three significant digits."""
     return f"{per_second:,.0f}" if per_second >= 100 else f"{per_second:.3g}"
 
 
@@ -164,7 +175,7 @@ def _latency_row(name: str, latency: Latency | None) -> tuple[str | float | None
     return (name, *([None] * 5 if latency is None else msgspec.structs.astuple(latency)))
 
 
-def _table(header: Sequence[str], rows: Sequence[Sequence[str | float | None]]) -> str:
+def text_table(header: Sequence[str], rows: Sequence[Sequence[str | float | None]]) -> str:
     """Format a table with names in its first column and numbers in the others. Without rows it is empty."""
     if not rows:
         return ""
@@ -177,6 +188,7 @@ def _cell(value: str | float | None) -> str:
     if value is None:
         return "-"
     if isinstance(value, str):
+        value = readable(value)
         half = NAME_CHARACTERS_MAX // 2 - 2  # generated names often differ only at the end
         return value if len(value) <= NAME_CHARACTERS_MAX else f"{value[:half]}...{value[-half:]}"
     return f"{value:,}" if isinstance(value, int) else f"{value:,.3f}"

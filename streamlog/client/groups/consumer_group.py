@@ -18,7 +18,7 @@ from streamlog.client.retrying import retried
 from streamlog.config import ConsumerConfig
 from streamlog.core.group import consumer_protocol
 from streamlog.core.group import group_events as events
-from streamlog.errors import ConfigError, GroupIdNotFoundError, NonEmptyGroupError
+from streamlog.errors import ConfigError, GroupIdNotFoundError, IllegalStateError, NonEmptyGroupError
 from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 
@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.groups.handling import GroupRun
     from streamlog.client.groups.worker import Run
+    from streamlog.client.recording import HandlerRecorder
 
 Position = str | int | Mapping[TopicPartition, int]
 SINK_PREFIX: Final = "connect-"
@@ -95,6 +96,7 @@ class ConsumerGroup:
         self._make_consumer = make_consumer
         self._offsets = GroupOffsets(backend, group_id, config)
         self._runs = _runs.setdefault(backend, {}).setdefault(group_id, {})
+        self._recorder: HandlerRecorder | None = None
 
     def __repr__(self) -> str:
         if self._backend.closed:
@@ -339,7 +341,7 @@ class ConsumerGroup:
             **options: Consumer options for the members. See `ConsumerConfig`.
 
         Returns:
-            The throughput and latency of the run.
+            The throughput and latency of the run. After Ctrl-C or an error, get them from `report()`.
 
         Raises:
             ConfigError: An argument is invalid, or the group has no topics.
@@ -357,6 +359,24 @@ class ConsumerGroup:
 
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
         return execute_run(self, GroupRun(self._backend, self, handler, workers, policy, options))
+
+    def report(self) -> Report:
+        """Report the performance of the current or most recent `run` or `process` with this object.
+
+        The report covers the committed work, even if the run ended with Ctrl-C or an error.
+
+        Returns:
+            The throughput and latency of the run.
+
+        Raises:
+            IllegalStateError: No run has been started.
+        """
+        if self._recorder is None:
+            raise IllegalStateError(
+                f"group {self.group_id!r} has no report because it has not been run; call report() on the "
+                "object that was used for run() or process()"
+            )
+        return self._recorder.report()
 
     def stop(self) -> None:
         """Stop all active `run` and `Cluster.process` calls of this group in this process.
@@ -379,12 +399,14 @@ def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
 
 @contextmanager
 def stoppable(run: Run) -> Iterator[None]:
-    """Let `stop` end a run, through any handle of its group."""
+    """Let `stop` end a run, through any handle of its group, and keep its report."""
+    run.group._recorder = run.recorder
     run.group._runs[run] = None
     try:
         yield
     finally:
         run.group._runs.pop(run, None)
+        run.recorder.close()
 
 
 def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | None) -> DeadLetters | None:

@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
-    from streamlog.client.report import Report
 
 Output = tuple[Any, Any] | Record
 NO_PARTITION: Final = -1
@@ -76,6 +75,8 @@ _names_in_use: WeakKeyDictionary[Backend, dict[str, object]] = WeakKeyDictionary
 
 class ProcessRun(GroupRun):
     """One call of `Cluster.process`, with its workers."""
+
+    has_output = True
 
     def __init__(
         self,
@@ -111,9 +112,6 @@ class ProcessRun(GroupRun):
         is_plain = to is not None and self._serialize_key is None and self._serialize_value is None
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
         """A bytes key and value need no further checks if their total size is below this."""
-
-    def report(self) -> Report:
-        return self.recorder.report(has_output=True)
 
     def _run_workers(self) -> None:
         self.history.check(self.group.topics)

@@ -15,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate
@@ -62,6 +62,8 @@ current_worker: Final[ContextVar[Worker | None]] = ContextVar("streamlog.current
 class Run:
     """The state that the workers of one call of `run` or `process` share."""
 
+    has_output = False
+
     def __init__(
         self, group: ConsumerGroup, handler: Callable[[Record], Any], workers: int, policy: ErrorPolicy
     ) -> None:
@@ -91,7 +93,7 @@ class Run:
         self.workers = workers
         self.letters: DeadLetters | None = None
         self.is_stopping = False
-        self.recorder = HandlerRecorder(group_id, clock)
+        self.recorder = HandlerRecorder(group_id, clock, self.has_output)
         self.log = LimitedLog("streamlog.consumer", f"group {group_id!r}", clock)
 
     def stop(self) -> None:
@@ -118,6 +120,8 @@ class Handled(NamedTuple):
     ended_us: int
     failure: BaseException | None = None
     """The error that ends the run."""
+    times_ns: Sequence[int] = ()
+    """The monotonic time before the first record, and after each."""
 
 
 class _Retry(NamedTuple):
@@ -145,7 +149,7 @@ class Worker:
         self._now_ms, self._now_us = run.clock.monotonic_ms, run.clock.monotonic_us
         self._pacing: Pacing | None = None
         self._until_ms = 0
-        self._done = self._skipped = 0
+        self._skipped = 0
         self._retries: dict[tuple[str, int], _Retry] = {}
         self._copies: dict[tuple[str, int, int], bool] = {}
         """Whether the resent copies of the current poll are committed, as far as that is known."""
@@ -274,7 +278,7 @@ class Worker:
     def _report(self, handled: Handled, written: int = 0) -> None:
         self._expulsions = 0
         self._run.recorder.add_poll(
-            handled.records, handled.started_us, handled.ended_us, handled.skipped, written
+            handled.records, handled.started_us, handled.ended_us, handled.skipped, written, handled.times_ns
         )
 
     # -- handling --------------------------------------------------------------------------------------------
@@ -284,24 +288,26 @@ class Worker:
         config = self.consumer.config
         pacing = self._pacing = self._pacing or Pacing(config, config.max_poll_records)
         started_us, self._until_ms = self._now_us(), self._now_ms() + pacing.interval_ms
-        self._done = self._skipped = 0
+        self._skipped = 0
         self._copies = {}
         failure: BaseException | None = None
+        times_ns = [self._run.clock.monotonic_ns()]
         try:
-            await self._handle_each(records)
+            await self._handle_each(records, times_ns)
         except _PollEnded:
             pass
         except _Failed as failed:
             failure = failed.error
         except BaseException as error:  # SystemExit or a cancellation, to which `on_error` does not apply
             failure = error
-        ended_us = self._now_us()
+        ended_us, done = self._now_us(), len(times_ns) - 1
         if records:
-            pacing.observe(self._done, ended_us - started_us)
-        return Handled(records[: self._done], self._skipped, started_us, ended_us, failure)
+            pacing.observe(done, ended_us - started_us)
+        return Handled(records[:done], self._skipped, started_us, ended_us, failure, times_ns)
 
-    async def _handle_each(self, records: list[Record]) -> None:
+    async def _handle_each(self, records: list[Record], times_ns: list[int]) -> None:
         run, attempt, awaited, retries = self._run, self._attempt, self.awaited, self._retries
+        now_ns = run.clock.monotonic_ns
         now_ms, until_ms, membership = self._now_ms, self._until_ms, engine_of(self.consumer).membership
         assert membership is not None
         for polled in records:
@@ -325,7 +331,7 @@ class Worker:
                     result = await self._retry(record, first)
             if result is not None:
                 self._accept(polled, result)
-            self._done += 1
+            times_ns.append(now_ns())
             # `max_poll_interval_ms` applies to each record, not to the poll.
             membership.last_poll_ms = finished_ms = now_ms()
             if finished_ms >= until_ms or (membership.changes and membership.must_rejoin):

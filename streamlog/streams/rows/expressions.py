@@ -338,6 +338,7 @@ def of_key_and_value(given: object, what: str, decode_key: Callable[[bytes], Val
 
     function = call_async if is_async(given) else call
     function.__name__ = _name_of(given)
+    vars(function)["given"] = given  # see `Node.functions`
     return function
 
 

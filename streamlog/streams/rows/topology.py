@@ -118,9 +118,12 @@ class Node:
         shares: bool | None = None,
         reuses_bytes: bool = False,
         arguments: str = "",
+        functions: Sequence[object] = (),
     ) -> None:
         self.kind, self.parents, self.open = kind, tuple(parents), open
         self.detail = _ADDRESS.sub("", str(detail))
+        self.functions = functions or [detail]
+        """The functions that `detail` names, in order, or wrappers that have them as `given`. Only reports use this."""
         self.arguments = _ADDRESS.sub("", arguments)
         """The arguments that affect its results or state and that `detail` leaves out, except for functions."""
         self.asks, self.passes = frozenset(asks), frozenset(passes)

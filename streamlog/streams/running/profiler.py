@@ -25,6 +25,7 @@ from streamlog.streams.rows.topology import (
     handed_on,
 )
 from streamlog.streams.rows.typedefs import AnyStore
+from streamlog.streams.running.step_names import step_name
 from streamlog.streams.steps.partials import WindowPartials
 
 if TYPE_CHECKING:
@@ -64,6 +65,8 @@ class Profile:
         self._read = {node.topic: 0 for node in self._indexes if node.topic is not None}
         """The number of records read from each input topic."""
         self._latency_topics = {topic for plan in engine.plans for topic in _latency_topics(plan)}
+        self._extracted: dict[str, tuple[int, int]] = {}
+        """For each topic, the uncommitted records whose event times were extracted, and the nanoseconds taken."""
         self._rule_indexes: dict[str | None, int] = {}
         """For each input topic with an event-time rule, the index of the first source that has one."""
         for node, index in self._indexes.items():
@@ -109,8 +112,20 @@ class Profile:
         now_ns = self._recorder.clock.monotonic_ns
         started_ns = now_ns()
         times = rule.extract(columns, wall_ms)
-        self._totals[self._rule_indexes[columns.topic]] += now_ns() - started_ns
+        spent_ns = now_ns() - started_ns
+        self._totals[self._rule_indexes[columns.topic]] += spent_ns
+        count, earlier_ns = self._extracted.get(columns.topic, (0, 0))
+        self._extracted[columns.topic] = count + len(columns), earlier_ns + spent_ns
         return times
+
+    def _take_extraction_us(self, topic: str, count: int) -> int:
+        """Return the share of `count` records in the time of `extract_times`, which runs ahead of the batches."""
+        waiting, spent_ns = self._extracted.pop(topic, (0, 0))
+        if count >= waiting:
+            return spent_ns // 1_000
+        share_ns = spent_ns * count // waiting
+        self._extracted[topic] = waiting - count, spent_ns - share_ns
+        return share_ns // 1_000
 
     def commit(self, taken: Iterable[TakenRecords], work_us: int, commit_us: int) -> None:
         """Record a committed batch.
@@ -123,6 +138,8 @@ class Profile:
             if timestamps := some.columns.timestamps:
                 count = len(timestamps)
                 parts.append((some.columns.topic, count, timestamps[:: count // SAMPLE_RECORDS + 1]))
+                if self._extracted:
+                    work_us += self._take_extraction_us(some.columns.topic, count)
         with self._recorder.lock:
             self._pending.append((parts, work_us, commit_us, self._wall_ns()))
             self._committed_totals = self._totals.copy()
@@ -145,6 +162,7 @@ class Profile:
 
     def abandon(self) -> None:
         """Discard everything that was counted since the last commit."""
+        self._extracted.clear()
         with self._recorder.lock:
             self._totals[:] = self._committed_totals
             counts = self._fault_counts()
@@ -199,9 +217,8 @@ class Profile:
             records_in = self._output(node)
         else:
             records_in = sum(map(self._output, node.parents))
-        name = f"repartition({node.name!r})" if isinstance(node, RepartitionNode) else repr(node)
         return StepReport(
-            name, records_in, self._output(node), self._committed_totals[self._indexes[node]] / 1e9
+            step_name(node), records_in, self._output(node), self._committed_totals[self._indexes[node]] / 1e9
         )
 
     def _output(self, node: Node) -> int:

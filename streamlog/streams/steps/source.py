@@ -40,6 +40,7 @@ def source(
         [],
         open,
         detail=f"{topic!r}, value={format.name}" + (f", timestamp={timestamp}" if timestamp else ""),
+        functions=[timestamp],
         topic=topic,
         format=format,
         is_by_row=True,

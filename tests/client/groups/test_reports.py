@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import signal
+import threading
+
 import pytest
 
 import streamlog
 from streamlog.client.report import StepReport
-from streamlog.errors import CommitFailedError
+from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 
@@ -91,3 +94,35 @@ def test_records_whose_commit_failed_are_not_counted(cluster, monkeypatch):
     monkeypatch.setattr(streamlog.Consumer, "commit", fail)
     handled = []
     assert group.run(handled.append).records == 0 and len(handled) == 3
+
+
+def test_handler_latency_is_per_record_and_misses_no_slow_call(run):
+    clock = ManualClock(1_000_000)
+    with streamlog.open(":memory:", runtime=ThreadedRuntime(clock)) as cluster:
+        group = fill(cluster, [b"1"] * 193 + [b"40"] * 6 + [b"90"], partitions=2)
+        report = run(cluster, group, lambda record: clock.advance(int(record.value)))
+    own = report.handler_latency
+    assert (own.count, own.max_ms) == (200, 90)
+    assert (own.p50_ms, own.p95_ms, own.p99_ms) == pytest.approx((1, 1, 40), rel=0.02)
+    assert report.processing_latency.p50_ms > 100
+    assert "handler, per record" in str(report)
+
+
+def test_report_is_kept_after_ctrl_c(cluster):
+    group, handled = fill(cluster, [b"1"] * 6, partitions=2), []
+    with pytest.raises(IllegalStateError, match="has not been run"):
+        group.report()
+
+    def handle(record):
+        handled.append(record)
+        if len(handled) == 6:
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            group.run(handle)
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert group.report().records == 6
+    assert group.report() == group.report()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import streamlog
-from streamlog import Streams, col, tumbling
+from streamlog import Streams, col, sum_, tumbling
 from streamlog.client.report import StoreReport
 from streamlog.errors import IllegalStateError, StreamProcessingError
 from streamlog.runtime import ThreadedRuntime
@@ -199,3 +199,35 @@ def test_failed_run_reports_its_committed_work(cluster):
     with pytest.raises(StreamProcessingError):
         app.run(stop_at_end=True)
     assert counts(app.report()) == [("stream", 2, 2), ("map", 2, 2), ("to", 2, 2)]
+
+
+def test_event_time_function_counts_as_processing_of_the_batch_of_each_record(stopped, clock):
+    fill(stopped, [(b"%d" % number, b"1", 5) for number in range(40)], partitions=2)
+    app = Streams(stopped, "app")
+    app.stream("in", value="json", timestamp=lambda value: clock.advance(5) or 1_000).to("out")
+    report = app.run(stop_at_end=True)
+    assert report.processing_seconds == pytest.approx(0.2)
+    assert report.batches > 1
+    assert 40 <= report.processing_latency.p50_ms <= report.processing_latency.max_ms < 200
+
+
+def test_lambdas_are_named_by_file_and_line_only_in_the_report(cluster):
+    one, two = (
+        lambda value: 1,
+        lambda left, right: 2,
+    )
+    first, second = (f"lambda at test_profiler.py:{made.__code__.co_firstlineno}" for made in (one, two))
+    for topic in ("function", "users"):
+        fill(cluster, [], partitions=2, topic=topic)
+    app = Streams(cluster, "app")
+    stream = app.stream("function", value="json", timestamp=one).map(one).filter(two, with_key=True)
+    stream.join(app.table("users"), two).group_by(one).aggregate("n", a=sum_(col.function), b=sum_(one))
+    assert {step.name for step in app.run(stop_at_end=True).steps} >= {
+        f"stream('function', value=json, timestamp={first})",
+        f"map({first})",
+        f"filter({second})",
+        f"join({second})",
+        f"group_by({first})",
+        f"aggregate('n', a=sum_(col.function), b=sum_({first}))",
+    }
+    assert ".py" not in app.describe() + app.program.topology.nodes[-1].meaning

@@ -265,6 +265,7 @@ class _Reduce(Aggregate):
         super().__init__(argument)
         check_signature(add, self.name, ["state", "value"])
         self._description = f"{self.name}({getattr(add, '__name__', add)})"
+        self.given = add
         self.arguments = described(of=self.argument)
         self._add, self._subtract = blocking(add), blocking(subtract)
         self._initial, self._merge = blocking(initial), blocking(merge)

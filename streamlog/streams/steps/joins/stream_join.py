@@ -378,6 +378,7 @@ def add_join(
         [side.node for side in sides],
         open,
         detail=detail,
+        functions=[joiner, condition],
         asks=[VALUES, EACH],
         store=spec,
         meets=True,

@@ -86,6 +86,11 @@ class ValueJoiner:
         self._function, self._loop = function, loop
         self.modifies = loop is None and not is_read_only(function)
 
+    @property
+    def given(self) -> Joiner:
+        """The function that `repr` names."""
+        return self._function
+
     def __repr__(self) -> str:
         return str(getattr(self._function, "__name__", self._function))
 
@@ -178,6 +183,7 @@ def join_table(
             [stream.node, table.node],
             open,
             detail=joiner if condition is None else f"{joiner}, where {condition}",
+            functions=[joiner, condition],
             asks=[VALUES, EACH, OLDS],
             passes=[EACH],
             meets=True,
