@@ -11,20 +11,21 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Generator, Iterator
+from collections.abc import Callable, Generator, Iterator
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 if TYPE_CHECKING:
     from streamlog import Cluster, Topic, aio
-    from streamlog.testing import Faults, MovingClock
+    from streamlog.testing import BenchmarkResult, Faults, MovingClock
     from streamlog.testing.fixtures import SharedCluster
 
 MARKER = (
     "streamlog(**options): cluster options for the `streamlog_cluster` fixture, such as brokers=3 or num_partitions=4; "
     "leaks=False allows the test to leave consumers and clusters open and threads running"
 )
+BENCHMARK = "pipeline benchmark"
 HAS_FAILED = pytest.StashKey[bool]()
 
 
@@ -219,6 +220,38 @@ def streamlog_aio_topic(streamlog_aio_cluster: aio.Cluster, streamlog_topic: Top
     return streamlog_aio_cluster.topic(streamlog_topic.name)
 
 
+@pytest.fixture
+def streamlog_benchmark(request: pytest.FixtureRequest) -> Callable[..., BenchmarkResult]:
+    """Return `streamlog.testing.benchmark_pipeline` for one call, which fails if a fixed rate is not sustained.
+
+    If pytest-benchmark is installed, it shows, saves and compares the repeats.
+    """
+    from streamlog.testing.benchmarks import benchmark_pipeline, store_rounds
+
+    has_plugin = hasattr(request.config.option, "benchmark_compare")
+    rounds = request.getfixturevalue("benchmark") if has_plugin else None
+
+    def run(*arguments: Any, **options: Any) -> BenchmarkResult:
+        result = benchmark_pipeline(*arguments, **options)
+        if result.settings.rate is not None and (result.overloaded or result.p99_ms is None):
+            pytest.fail(str(result), pytrace=False)
+        request.node.add_report_section("call", BENCHMARK, str(result))
+        if rounds is not None:
+            store_rounds(rounds, result)
+        return result
+
+    return run
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(config: pytest.Config, items: list[Any]) -> None:
+    """Make `--benchmark-skip` and `--benchmark-only` apply to the tests that use `streamlog_benchmark`."""
+    for item in items if hasattr(config.option, "benchmark_compare") else ():
+        names = getattr(item, "fixturenames", [])
+        if "streamlog_benchmark" in names and "benchmark" not in names:
+            names.append("benchmark")
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the cluster's state and the seed to the report of a failed test."""
@@ -243,7 +276,12 @@ def pytest_assertrepr_compare(op: str, left: Any, right: Any) -> list[str] | Non
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """After a run with `--streamlog-real`, list the tests that had a different outcome on Kafka."""
+    """Show the pipeline benchmarks and, with `--streamlog-real`, the tests whose outcome differed on Kafka."""
+    for report in terminalreporter.stats.get("passed", []):
+        for title, text in report.sections:
+            if BENCHMARK in title:
+                terminalreporter.section(report.nodeid, "-")
+                terminalreporter.write_line(text)
     if not config.option.streamlog_real:
         return
     from streamlog.testing.real_kafka import parity

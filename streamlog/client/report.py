@@ -179,12 +179,13 @@ def text_table(header: Sequence[str], rows: Sequence[Sequence[str | float | None
     """Format a table with names in its first column and numbers in the others. Without rows it is empty."""
     if not rows:
         return ""
-    cells = [header, *([_cell(value) for value in row] for row in rows)]
+    cells = [header, *([cell_text(value) for value in row] for row in rows)]
     first, *widths = (max(map(len, column)) for column in zip(*cells, strict=True))
     return "\n".join("  ".join([row[0].ljust(first), *map(str.rjust, row[1:], widths)]) for row in cells)
 
 
-def _cell(value: str | float | None) -> str:
+def cell_text(value: str | float | None) -> str:
+    """Format a name or a figure for a table."""
     if value is None:
         return "-"
     if isinstance(value, str):

@@ -172,6 +172,10 @@ class TopologyChangedError(StreamlogError, RuntimeError):
     store: str | None = None
 
 
+class BenchmarkError(StreamlogError, RuntimeError):
+    """A pipeline could not be measured, or two benchmarks cannot be compared."""
+
+
 class ConnectorError(StreamlogError, RuntimeError):
     """A connector has failed and remains stopped until it is restarted."""
 
@@ -261,6 +265,7 @@ class StoreForkedError(StreamlogError, RuntimeError, fatal=True):
 __all__ = [
     "AuthenticationError",
     "AuthorizationError",
+    "BenchmarkError",
     "BrokerIdNotRegisteredError",
     "BrokerNotAvailableError",
     "BufferExhaustedError",

@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import os
+from copy import copy
 from typing import TYPE_CHECKING
 
 from streamlog.backends.connecting import connect
@@ -82,6 +83,7 @@ class Program:
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
         self._opening = self.runtime.lock()
         self.exactly_once = exactly_once
+        self.isolation_level = "read_committed" if exactly_once else "read_uncommitted"
         self.on_error, self.dead_letters = on_error, dead_letters
         self.faults: Faults | None = None
         """An error policy that replaces `on_error` and `dead_letters`."""
@@ -242,6 +244,17 @@ class Program:
         return self.results.get(spec.name, _unchanged)
 
     # -- running ---------------------------------------------------------------------------------------------
+
+    def copy_for(self, cluster: Cluster, state_dir: str) -> Program:
+        """Return a program that runs the same steps on another cluster, without using this one's state.
+
+        The two share their topology, so only one may run at a time.
+        """
+        other = copy(self)
+        other._cluster, other.runtime = cluster, runtime_of(cluster)
+        other.state_dir = None if self.state_dir is None else state_dir
+        other.last_engine = other.profile = other.disks = other.retried_error = None
+        return other
 
     def open_engine(self) -> Engine:
         """Return the engine, first creating it on the application's own cluster if there is none."""

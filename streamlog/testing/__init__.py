@@ -7,8 +7,9 @@
 - `MovingClock` lets a test skip ahead in time.
 - `Simulation` runs a cluster and its clients deterministically, in virtual time.
 - `TopologyDriver` runs a streams application one record at a time.
+- `benchmark_pipeline` measures the throughput and latency of an application, a handler or a Kafka client.
 
-`streamlog.testing.aio` has asyncio versions of the four functions. The `pytest_streamlog` plugin provides
+`streamlog.testing.aio` has asyncio versions of the first four functions. The `pytest_streamlog` plugin provides
 pytest fixtures.
 
 The rest of the library never imports this package, and each name in it is imported on first use.
@@ -21,6 +22,8 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from streamlog.testing import aio as aio
     from streamlog.testing.assertions import assert_records as assert_records
+    from streamlog.testing.benchmarks import BenchmarkResult as BenchmarkResult
+    from streamlog.testing.benchmarks import benchmark_pipeline as benchmark_pipeline
     from streamlog.testing.moving_clock import MovingClock as MovingClock
     from streamlog.testing.records import RecordsMissingError as RecordsMissingError
     from streamlog.testing.records import read_records as read_records
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     from streamlog.testing.topology import TopologyDriver as TopologyDriver
 
 _MODULES = {
+    "BenchmarkResult": "benchmarks",
     "Faults": "request_faults",
     "MovingClock": "moving_clock",
     "NotSettledError": "settling",
@@ -40,6 +44,7 @@ _MODULES = {
     "TopologyDriver": "topology",
     "aio": "aio",
     "assert_records": "assertions",
+    "benchmark_pipeline": "benchmarks",
     "read_records": "records",
     "settle": "settling",
     "wait_for_records": "records",

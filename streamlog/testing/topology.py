@@ -11,7 +11,7 @@ import msgspec
 from streamlog.backends.local.opening import open_cluster
 from streamlog.config.durations import duration_ms
 from streamlog.record import Record, TopicPartition
-from streamlog.streams.rows.formats import written_format
+from streamlog.streams.running.topics import input_formats
 from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
@@ -56,15 +56,8 @@ class TopologyDriver:
         self._app = app
         self._now_ms = now_ms
         self._read: dict[TopicPartition, int] = {}
-        self._formats = {
-            node.topic: written_format()
-            if node.format is None or node.format.name == "bytes"
-            else node.format
-            for node in app.program.topology.nodes
-            if node.topic is not None
-        }
+        self._formats = input_formats(app.program)
         counts = dict(partitions or {})
-        self._formats |= {table.topic: table.spec.format for table in app.program.global_tables}
         with ExitStack() as cleanup:
             self._cluster = cleanup.enter_context(open_cluster(":memory:", sync="off"))
             for topic in self._formats:

@@ -50,6 +50,7 @@ def test_unknown_figures_are_none():
     report = Recorder("app", ManualClock()).snapshot().report()
     assert isinstance(report, streamlog.Report)
     assert {name for name, value in json.loads(report.to_json()).items() if value is None} == {
+        "handler_latency",
         *("records_per_second", "end_to_end_latency", "processing_latency", "commit_latency"),
         *("late", "dropped"),
     }

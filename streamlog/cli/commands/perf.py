@@ -21,6 +21,7 @@ from streamlog.cli.arguments import (
     seconds,
     whole,
 )
+from streamlog.cli.commands import perf_pipeline
 from streamlog.cli.commands.latencies import Latencies
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
@@ -54,6 +55,7 @@ def add_parser(commands: Commands) -> None:
     _add_produce(perf)
     _add_consume(perf)
     _add_e2e(perf)
+    perf_pipeline.add_parsers(perf)
 
 
 def _add_produce(perf: Commands) -> None:

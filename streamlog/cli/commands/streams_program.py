@@ -42,8 +42,7 @@ def _find_applications(path: str) -> list[Streams]:
     file = Path(path)
     if not file.is_file():
         raise CommandError(f"no such file: {path}; specify a Python file that creates a Streams object")
-    module = _import_program(file)
-    found = list({id(app): app for app in vars(module).values() if isinstance(app, Streams)}.values())
+    found = applications_in(import_program(file))
     if not found:
         raise CommandError(
             f"{path} has no Streams object at its top level; define one, such as app = "
@@ -67,7 +66,13 @@ def _check_url(app: Streams, path: str, url: str) -> None:
         )
 
 
-def _import_program(file: Path) -> Any:
+def applications_in(module: object) -> list[Streams]:
+    """Return the applications at the top level of a module."""
+    return list({id(app): app for app in vars(module).values() if isinstance(app, Streams)}.values())
+
+
+def import_program(file: Path) -> Any:
+    """Import a file, up to the point at which it runs an application."""
     name = file.stem if file.stem.isidentifier() and file.stem not in sys.modules else "streams_program"
     spec = spec_from_file_location(name, file)
     if spec is None or spec.loader is None:

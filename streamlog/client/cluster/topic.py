@@ -281,6 +281,11 @@ class Partition(PartitionInfo):
         return settled_view_of(self._hosted()).high_watermark
 
 
+def committed_reader(topic: Topic) -> Consumer:
+    """Create a consumer, without an assignment, for the committed records that a topic has now."""
+    return topic._make_consumer(**_VIEW_CONSUMER_OPTIONS)
+
+
 def record_counts(topic: Topic) -> dict[int, int]:
     """Count the records in each partition.
 

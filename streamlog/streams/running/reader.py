@@ -91,7 +91,7 @@ class InputReader:
         self._group = cluster.consumer_group(program.name, list(timing.readers))
         self.consumer = self._group.consumer(
             enable_auto_commit=False,
-            isolation_level="read_committed" if program.exactly_once else "read_uncommitted",
+            isolation_level=program.isolation_level,
             auto_offset_reset="earliest",
             partition_assignment_strategy="range",  # one member gets the same partition numbers of all topics
             on_revoked=self._revoked.update,

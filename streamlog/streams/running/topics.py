@@ -13,6 +13,7 @@ from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, Deriv
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
 from streamlog.runtime import INFO, WARNING, Logger
+from streamlog.streams.rows.formats import Format, written_format
 from streamlog.streams.rows.topology import (
     RepartitionNode,
     Subtopology,
@@ -39,6 +40,16 @@ def input_topics(program: Program) -> list[str]:
     """Return the topics that an application reads, other than its internal topics."""
     sources = [node.topic for node in program.topology.nodes if node.topic is not None]
     return list(dict.fromkeys([*sources, *(table.topic for table in program.global_tables)]))
+
+
+def input_formats(program: Program) -> dict[str, Format]:
+    """Return the format in which to write test values to each input topic."""
+    formats = {
+        node.topic: written_format() if node.format is None or node.format.name == "bytes" else node.format
+        for node in program.topology.nodes
+        if node.topic is not None
+    }
+    return formats | {table.topic: table.spec.format for table in program.global_tables}
 
 
 def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:

@@ -1,0 +1,107 @@
+"""The load generator, which sends records on a schedule that does not depend on the pipeline."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Sequence
+from contextlib import nullcontext
+from math import ceil
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.producing.partitioner import Crc32Partitioner
+from streamlog.runtime.clock import monotonic_seconds
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.producing.producer import Producer
+    from streamlog.record import Record
+
+CHUNK_RECORDS: Final = 10_000
+LINGER_MS: Final = 1_000
+"""The driver flushes by itself, so no sender thread has to wake up."""
+
+
+class Load:
+    """The records of a trial. Keys choose partitions as by default, and other records are spread evenly.
+
+    Attributes:
+        numbers: For each partition, the indexes of its records. A position in such a list is an offset.
+    """
+
+    def __init__(self, topic: str, records: Sequence[Record], partitions: int) -> None:
+        self.topic, self.records = topic, records
+        self.numbers: list[list[int]] = [[] for _ in range(partitions)]
+        for number, record in enumerate(records):
+            place = number if record.key is None else Crc32Partitioner.hash(record.key)
+            self.numbers[place % partitions].append(number)
+        parts = [[records[number] for number in numbers] for numbers in self.numbers]
+        self._columns = [
+            ([one.value for one in part], [one.key for one in part], [one.headers for one in part])
+            for part in parts
+        ]
+
+    def ends(self, count: int) -> list[int]:
+        """Return each partition's end offset after the first `count` records."""
+        return [bisect_left(numbers, count) for numbers in self.numbers]
+
+    def send(self, producer: Producer, start: int, end: int) -> None:
+        """Write a range of the records."""
+        for partition, span in enumerate(map(slice, self.ends(start), self.ends(end))):
+            if span.start < span.stop:
+                values, keys, headers = self._columns[partition]
+                given = headers[span] if any(headers[span]) else None
+                producer.send_columns(
+                    self.topic, values[span], keys[span], headers=given, partition=partition
+                )
+        producer.flush()
+
+
+class Driver:
+    """Sends a range of a load at a rate, or as fast as possible if the rate is None.
+
+    Attributes:
+        started: The monotonic time at which the first record was due.
+        sent: For each record so far, the seconds from then until the driver began to send it.
+        seconds: The time from then until all records were written.
+    """
+
+    def __init__(
+        self, cluster: Cluster, load: Load, numbers: range, rate: float | None, is_atomic: bool
+    ) -> None:
+        """With `is_atomic`, one transaction releases all records together, so that writing them is not timed."""
+        self._cluster, self._load, self._numbers = cluster, load, numbers
+        self._rate, self._is_atomic = rate, is_atomic
+        self._waiter = runtime_of(cluster).waiter()
+        self._is_stopping = False
+        self.started = self.seconds = 0.0
+        self.sent: list[float] = []
+
+    def run(self) -> None:
+        """Send the records."""
+        name = "streamlog-benchmark-driver" if self._is_atomic else None
+        with (
+            self._cluster.producer(linger_ms=LINGER_MS, transactional_id=name) as producer,
+            producer.transaction() if self._is_atomic else nullcontext(),
+        ):
+            self.started = monotonic_seconds()
+            self._send_all(producer)
+            if self._is_atomic:
+                self.started = monotonic_seconds()
+            self.seconds = monotonic_seconds() - self.started
+
+    def stop(self) -> None:
+        """Make `run` return. Any thread may call this."""
+        self._is_stopping = True
+        self._waiter.set()
+
+    def _send_all(self, producer: Producer) -> None:
+        first, count, rate = self._numbers.start, len(self._numbers), self._rate
+        while (done := len(self.sent)) < count and not self._is_stopping:
+            now = monotonic_seconds() - self.started
+            due = min(count if rate is None else int(now * rate) + 1, count, done + CHUNK_RECORDS)
+            self._load.send(producer, first + done, first + due)
+            self.sent += [now] * (due - done)
+            if rate is not None and due < count and due - done < CHUNK_RECORDS:
+                # Always wait, because a busy loop would take the interpreter from the pipeline.
+                self._waiter.wait(max(1, ceil((self.started + due / rate - monotonic_seconds()) * 1_000)))

@@ -1,0 +1,125 @@
+"""Compute the figures of one trial from the times at which its records were due, sent and finished."""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable, Sequence
+from math import inf
+from statistics import median
+from typing import Final
+
+import msgspec
+
+from streamlog.client.recording import Distribution
+from streamlog.client.report import Latency, StepReport, rate_text
+from streamlog.errors import BenchmarkError
+
+SHORTFALL: Final = 0.05
+"""A rate counts as reached unless it is missed by more than this share."""
+JITTER_SECONDS: Final = 0.05
+"""The delay of the driver that a busy machine can cause at any rate."""
+PERCENTILE_RECORDS: Final = 100
+
+
+class DriverLimitError(BenchmarkError):
+    """The driver, and not the pipeline, limited a trial."""
+
+
+class Trial(msgspec.Struct, frozen=True, kw_only=True):
+    """The figures of one run of a pipeline. Rates are in records per second.
+
+    Attributes:
+        records: The number of input records, without the warm-up.
+        rate: The scheduled rate, or `None` for a backlog.
+        offered_rate: The rate at which the driver sent the records, or `None` for a backlog.
+        achieved_rate: The rate at which the pipeline finished them.
+        latency: The time from each record's scheduled time until the last stage finished it. It is `None` for
+            a backlog, and if records were still waiting `timeout` seconds after the last one was sent.
+        max_lag: The highest number of records that were due but not finished.
+        overloaded: Whether the pipeline could not keep up. Latency then depends on the length of the trial.
+        steps: The work of each step, including the warm-up. The steps of a command are unknown.
+        notes: Anything that qualifies the figures.
+    """
+
+    records: int
+    rate: float | None = None
+    offered_rate: float | None = None
+    achieved_rate: float
+    latency: Latency | None = None
+    max_lag: int
+    overloaded: bool = False
+    steps: tuple[StepReport, ...] = ()
+    notes: tuple[str, ...] = ()
+
+
+def backlog_figures(count: int, sent: float, finished: float) -> Trial:
+    """Summarize a backlog. Times are in seconds since the pipeline could begin to read it."""
+    if sent > max(finished / 2, JITTER_SECONDS):
+        raise DriverLimitError(
+            f"the driver took {sent:.3f} s to write the backlog, and the pipeline finished after {finished:.3f} s, "
+            "so the figure would be that of the driver; measure at a fixed rate instead"
+        )
+    is_short = finished < 2 * JITTER_SECONDS
+    notes = ("the backlog took less than 0.1 s, so fixed costs lower the rate; use a larger one",) * is_short
+    return Trial(records=count, achieved_rate=count / finished, max_lag=count, notes=notes)
+
+
+def rate_figures(rate: float, sent: Sequence[float], finished: Sequence[float], ended: float) -> Trial:
+    """Summarize a trial at a fixed rate.
+
+    Times are in seconds since the first record was due. The trial lasted until `ended`, and records that were
+    not finished by then have the time infinity.
+    """
+    count, seconds = len(sent), len(sent) / rate
+    delays = [time - number / rate for number, time in enumerate(sent)]
+    offered = count / (seconds + delays[-1])
+    if median(delays[count // 2 :]) > max(SHORTFALL * seconds, JITTER_SECONDS):
+        raise DriverLimitError(
+            f"the driver cannot send {rate_text(rate)} records/s here: it reached {rate_text(offered)}, and was "
+            f"up to {max(delays):.2f} s late; use a lower rate, a backlog or a less busy machine"
+        )
+    ordered = sorted(finished)
+    max_lag = max(number + 1 - bisect_right(ordered, number / rate) for number in range(count))
+    notes = []
+    if offered < (1 - SHORTFALL) * rate:
+        notes.append("in some trials, the driver was late, so the offered rate is below the scheduled one")
+    if ordered[-1] == inf:
+        latency, achieved, overloaded = None, bisect_right(ordered, ended) / ended, True
+        notes.append("latency is unknown where records were still waiting at the timeout")
+    else:
+        waits = [time - number / rate for number, time in enumerate(finished)]
+        latency, achieved = _latency(waits), min(offered, count / (ordered[-1] - min(waits) + 1 / rate))
+        overloaded = _is_overloaded(achieved / offered, waits, seconds)
+        if _latency(delays).p99_ms > max(2, latency.p99_ms / 2):
+            notes.append("in some trials, the driver's own delay was more than half of the 99th percentile")
+        if count < PERCENTILE_RECORDS:
+            notes.append(f"with fewer than {PERCENTILE_RECORDS} records, the 99th percentile is the maximum")
+    return Trial(
+        records=count,
+        rate=rate,
+        offered_rate=offered,
+        achieved_rate=achieved,
+        latency=latency,
+        max_lag=max_lag,
+        overloaded=overloaded,
+        notes=tuple(notes),
+    )
+
+
+def _is_overloaded(share: float, waits: list[float], seconds: float) -> bool:
+    """Decide whether the pipeline fell behind, given the share of the offered rate that it achieved.
+
+    Periodic commits also delay the last records a little, but only a growing queue raises the latency. This
+    uses the mean, because the queue may be in just one partition.
+    """
+    half = len(waits) // 2
+    growth = (sum(waits[-half:]) - sum(waits[:half])) / half / (seconds / 2)
+    return share < 2 / 3 or (share < 1 - SHORTFALL and growth > SHORTFALL / 2)
+
+
+def _latency(seconds: Iterable[float]) -> Latency:
+    distribution = Distribution()
+    distribution.add_all(max(0, int(value * 1e9)) for value in seconds)
+    latency = distribution.latency()
+    assert latency is not None
+    return latency

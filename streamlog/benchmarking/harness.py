@@ -1,0 +1,124 @@
+"""`benchmark_pipeline`, which checks its arguments and runs the trials."""
+
+from __future__ import annotations
+
+import os
+import platform
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from streamlog.benchmarking.inputs import open_inputs
+from streamlog.benchmarking.pipelines import pipeline_of
+from streamlog.benchmarking.results import BenchmarkResult
+from streamlog.benchmarking.search import estimate, highest_rate
+from streamlog.benchmarking.settings import BACKLOG_RECORDS, Settings, check_number
+from streamlog.benchmarking.trial import Trials
+from streamlog.errors import ConfigError
+
+if TYPE_CHECKING:
+    from streamlog.benchmarking.figures import Trial
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.topic import Topic
+    from streamlog.connectors.files.file_source import FileSource
+    from streamlog.files import FilePath
+    from streamlog.record import Record
+    from streamlog.streams.app import Streams
+
+
+def benchmark_pipeline(
+    pipeline: Streams | Sequence[Streams] | Callable[[Record], Any] | Sequence[FilePath],
+    records: Callable[[int], Any] | FilePath | FileSource | Topic,
+    *,
+    rate: float | None = None,
+    backlog: int | None = None,
+    p99_ms: float | None = None,
+    seconds: float = 2.0,
+    warmup: int = 100,
+    repeats: int = 5,
+    topic: str | None = None,
+    output: str | None = None,
+    partitions: int = 2,
+    sync: str = "off",
+    setup: Callable[[Cluster], object] | None = None,
+    timeout: float = 30.0,
+    **options: Any,
+) -> BenchmarkResult:
+    """Feed records to a pipeline, and measure its throughput and latency.
+
+    Each trial starts the pipeline on a new temporary cluster. Give one of `rate`, `backlog` and `p99_ms`.
+    The default is a backlog of 10,000 records.
+
+    Args:
+        pipeline: A streams application or a list of them, a handler of records, or the command of a Kafka
+            client program as a list. A command gets the address in `$KAFKA_BOOTSTRAP_SERVERS`, and in place
+            of `{bootstrap}` in its arguments.
+        records: A function, a path, a `connectors.files(...)` source or a `Topic`. A function takes the
+            record's number, and returns a value, a `(key, value)` tuple or a `Record`. A path is read as CSV,
+            JSON or lines, depending on its extension. Records get new timestamps and partitions.
+        rate: Send this many records per second.
+        backlog: Measure the throughput for this many waiting records.
+        p99_ms: Search for the highest rate, to within 5%, at which the 99th percentile is at most this.
+        seconds: The duration of each trial at a fixed rate.
+        warmup: The number of records that the pipeline finishes before each trial is timed.
+        repeats: How often to repeat the trial, or the whole search.
+        topic: The input topic. Required for a command, and for an application with several inputs.
+        output: For a handler, the topic to which `Cluster.process` writes its results. For a command, the
+            topic to measure up to, instead of its commits. It must then write one record per input with the
+            same key; inputs without a key get one.
+        partitions: The number of partitions of each topic.
+        sync: The durability of the cluster, as for `streamlog.open`. It is stored in the temporary directory.
+        setup: A function that is called with each new cluster, for example to fill a table.
+        timeout: How many seconds the pipeline may take to start, to make progress, and to catch up with a
+            fixed rate after the last record.
+        **options: For a handler, the options of `ConsumerGroup.run` or `Cluster.process`, such as `workers`.
+
+    Returns:
+        The figures of all trials.
+
+    Raises:
+        BenchmarkError: The pipeline failed or stalled, the input is unreadable, the driver could not reach
+            the rate, or no rate meets `p99_ms`.
+        ConfigError: An argument is invalid.
+    """
+    if rate is None and backlog is None and p99_ms is None:
+        backlog = BACKLOG_RECORDS
+    settings = Settings(
+        rate=rate,
+        backlog=backlog,
+        p99_ms=p99_ms,
+        seconds=seconds,
+        warmup=warmup,
+        partitions=partitions,
+        sync=sync,
+    )
+    check_number("repeats", repeats)
+    check_number("timeout", timeout)
+    subject = pipeline_of(pipeline, topic, output, options)
+    if output == subject.topic:
+        raise ConfigError(f"output={output!r} is also the input topic; choose another", option="output")
+    with open_inputs(records, subject.format.encode_one) as inputs:
+        trials, capacities = _repeat(Trials(subject, inputs, settings, setup, timeout), settings, repeats)
+    notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
+    return BenchmarkResult(
+        name=subject.name,
+        settings=settings,
+        machine=f"{platform.system()} {platform.machine()}, {os.cpu_count()} CPUs, Python {platform.python_version()}",
+        trials=tuple(trials),
+        capacities=tuple(capacities),
+        notes=tuple(dict.fromkeys(notes)),
+    )
+
+
+def _repeat(runner: Trials, settings: Settings, repeats: int) -> tuple[list[Trial], list[float]]:
+    """Return the trials, and the capacity that each search found."""
+    if settings.p99_ms is None:
+        count = settings.backlog or settings.records_at(settings.rate or 0)
+        return [runner.run(count, settings.rate) for _ in range(repeats)], []
+    trials: list[Trial] = []
+
+    def measure(rate: float) -> Trial:
+        trials.append(runner.run(settings.records_at(rate), rate))
+        return trials[-1]
+
+    guess = estimate(runner.run, settings.seconds)
+    return trials, [highest_rate(measure, guess, settings.p99_ms, settings.seconds) for _ in range(repeats)]

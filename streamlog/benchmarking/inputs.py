@@ -1,0 +1,119 @@
+"""Get the records of a benchmark from a function, a file or a topic."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+from heapq import merge
+from itertools import count, cycle, islice
+from operator import attrgetter
+from pathlib import Path
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from streamlog.backends.local.opening import open_cluster
+from streamlog.benchmarking.settings import RECORDS_MAX
+from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.topic import Topic, committed_reader
+from streamlog.connectors.files.file_source import FileSource, files
+from streamlog.connectors.worker import Worker
+from streamlog.errors import BenchmarkError, ConfigError
+from streamlog.errors.redacting import describe_error
+from streamlog.errors.wording import plural
+from streamlog.record import Record
+from streamlog.values.keys import written_key
+
+_FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".json": "json", ".jsonl": "json", ".ndjson": "json"}
+
+
+class Inputs:
+    """The serialized records, which are read as far as needed and are the same for every trial."""
+
+    def __init__(self, records: Iterator[Record], name: str) -> None:
+        self._unread, self._name = records, name
+        self._records: list[Record] = []
+        self.notes: list[str] = []
+
+    def take(self, wanted: int) -> list[Record]:
+        """Return the first records, repeating them if there are too few."""
+        records = self._records
+        records += islice(self._unread, max(0, wanted - len(records)))
+        if not records:
+            raise BenchmarkError(f"{self._name} has no records")
+        if len(records) < wanted:
+            self.notes = [
+                f"{self._name} has only {plural(len(records), 'record')}, so the input was repeated"
+            ]
+        return list(islice(cycle(records), wanted))
+
+
+def file_source(path: str | os.PathLike[str], format: str | None = None, **options: Any) -> FileSource:
+    """Return the source of a complete file. By default its name selects the format."""
+    file = Path(path).expanduser()
+    if not file.is_file():
+        raise ConfigError(f"no such file: {file}", option="records", value=str(file))
+    named = (_FORMATS.get(suffix.lower()) for suffix in reversed(file.suffixes))
+    return files(file, format=format or next(filter(None, named), None), complete=True, **options)
+
+
+@contextmanager
+def open_inputs(given: object, encode: Callable[[Any], bytes | None]) -> Iterator[Inputs]:
+    """Open the `records` argument of a benchmark. `encode` serializes the values of a function."""
+    if isinstance(given, (str, os.PathLike)):
+        given = file_source(given)
+    with ExitStack() as stack:
+        if isinstance(given, FileSource):
+            cluster = stack.enter_context(open_cluster(":memory:", sync="off", log_retention_ms=-1))
+            yield Inputs(_of_topic(_copied(given, cluster), stack), "the file")
+        elif isinstance(given, Topic):
+            yield Inputs(_of_topic(given, stack), f"topic {given.name!r}")
+        elif callable(given):
+            yield Inputs((_created(given, number, encode) for number in count()), "the function")
+        else:
+            allowed = "a function of the record's number, a path, connectors.files(...) or cluster.topic(...)"
+            raise ConfigError(
+                f"invalid records={given!r:.80}: expected {allowed}", option="records", allowed=allowed
+            )
+
+
+def _created(function: Callable[[int], Any], number: int, encode: Callable[[Any], bytes | None]) -> Record:
+    try:
+        record = function(number)
+        if not isinstance(record, Record):
+            key, value = record if type(record) is tuple else (None, record)
+            record = Record(key=key, value=value)
+        key, value = record.key, record.value
+        return replace(
+            record,
+            key=None if key is None else written_key(key),
+            value=value if value is None or isinstance(value, bytes) else encode(value),
+        )
+    except Exception as error:
+        raise BenchmarkError(f"cannot create input record {number}: {describe_error(error)}") from error
+
+
+def _of_topic(topic: Topic, stack: ExitStack) -> Iterator[Record]:
+    """Merge the partitions by time, so that the first records are not all from one partition."""
+    readers = [stack.enter_context(committed_reader(topic)) for _ in topic]
+    for reader, partition in zip(readers, topic, strict=True):
+        reader.assign([partition.topic_partition])
+    return iter(merge(*readers, key=attrgetter("timestamp", "offset")))
+
+
+def _copied(source: FileSource, cluster: Cluster) -> Topic:
+    """Copy files to a topic, up to the most that a warm-up and a trial can need."""
+    with Worker(cluster) as worker:
+        worker.source("records", source, to="records", errors_retry_timeout=0)
+        worker.end()
+        _wait_for_copy(worker)
+        worker.check()
+    if source.skipped:
+        raise BenchmarkError(f"cannot read all of the input: {'; '.join(source.details()['skipped'])}")
+    return cluster.topic("records")
+
+
+def _wait_for_copy(worker: Worker) -> None:
+    while not worker.wait(0.1) and worker.status()[0].records < 2 * RECORDS_MAX:
+        pass

@@ -1,0 +1,161 @@
+"""Observe when a pipeline finishes records, from its committed offsets or from its output topic."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict, deque
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from streamlog.backends.local.admin import brokers_of
+from streamlog.benchmarking.completion import History
+from streamlog.broker.turns.watching import Watcher
+from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
+from streamlog.errors import BenchmarkError, OffsetOutOfRangeError
+from streamlog.errors.wording import plural
+from streamlog.runtime.clock import monotonic_seconds
+
+if TYPE_CHECKING:
+    from streamlog.benchmarking.driver import Load
+    from streamlog.benchmarking.pipelines import Pipeline
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.topic import Partition
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.record import TopicPartition
+
+POLL_MS: Final = 10
+POLL_RECORDS: Final = 10_000
+_PAIRING: Final = (
+    "with output, the command must write exactly one record for each input, with the same key; otherwise omit "
+    "output to measure up to its commits"
+)
+
+
+class CommitObserver:
+    """Records the offsets that `completion.py` needs. Each commit wakes it."""
+
+    def __init__(self, cluster: Cluster, pipeline: Pipeline, load: Load) -> None:
+        self._cluster, self._pipeline, self._load = cluster, pipeline, load
+        self._brokers = brokers_of(cluster)
+        self._watcher = Watcher(self._brokers.runtime, self._brokers.watch_lock)
+        self._history = History(load.topic)
+        self._groups: list[ConsumerGroup] = []
+        self._between: list[Partition] = []
+        """The partitions of the intermediate topics."""
+        self._watermarks: dict[TopicPartition, int] = {}
+        self._commit_counts: Counter[str] = Counter()
+        self.discover()
+
+    def discover(self) -> bool:
+        """Add the pipeline's new stages, and return whether there are any."""
+        stages, cluster = self._history.stages, self._cluster
+        if (found := self._pipeline.stages()) <= stages:
+            return False
+        if not stages:
+            for number in range(len(self._brokers.topics[CONSUMER_OFFSETS_TOPIC].partitions)):
+                self._watcher.watch(self._brokers.partition(CONSUMER_OFFSETS_TOPIC, number), None)
+        stages |= found
+        self._groups = [cluster.consumer_group(name) for name in sorted({stage.group for stage in stages})]
+        topics = {stage.topic for stage in stages} - {self._load.topic}
+        self._between = [partition for topic in topics for partition in cluster.topic(topic)]
+        return True
+
+    def observe(self) -> None:
+        """Wait briefly for a commit. Read the end offsets last, so that they cover all committed work."""
+        self._watcher.wait(POLL_MS)
+        self._watcher.ready.clear()
+        if not self._has_reader():
+            self.discover()
+        committed = [(group.group_id, group.offsets()) for group in self._groups]
+        watermarks = [partition.high_watermark for partition in self._between]
+        now, history = monotonic_seconds(), self._history
+        for group, offsets in committed:
+            for tp, offset in offsets.items():
+                self._commit_counts[group] += history.commits[group, tp].add(now, offset)
+        for partition, watermark in zip(self._between, watermarks, strict=True):
+            tp = partition.topic_partition
+            if watermark > (known := self._watermarks.get(tp, 0)):
+                self._watermarks[tp] = watermark
+                history.ends[tp].add(now, _records_end(partition, known, watermark))
+
+    def has_finished(self, count: int) -> bool:
+        """Return whether the first `count` records are finished."""
+        ends = [(partition, end) for partition, end in enumerate(self._load.ends(count)) if end]
+        return self._has_reader() and all(self._history.finished(*place) < inf for place in ends)
+
+    def progress(self, count: int) -> object:
+        """Return a value that changes whenever the first group with waiting records commits."""
+        group = next((group for group, *_ in self._history.lagging(self._load.ends(count))), "")
+        return group, self._commit_counts[group]
+
+    def waiting(self, count: int) -> str | None:
+        """Describe where records are waiting, if any are."""
+        if not self._has_reader():
+            return (
+                f"no consumer group reads {self._load.topic!r}; set output to measure up to an output topic"
+            )
+        for group, tp, offset, end in self._history.lagging(self._load.ends(count)):
+            return f"group {group!r} has committed offset {offset:,} of {end:,} in {tp}"
+        return None
+
+    def times(self) -> list[float]:
+        """Return the monotonic time at which each record was finished, or infinity."""
+        times = [inf] * len(self._load.records)
+        for partition, numbers in enumerate(self._load.numbers):
+            for number, time in zip(numbers, self._history.times(partition, len(numbers)), strict=True):
+                times[number] = time
+        return times
+
+    def _has_reader(self) -> bool:
+        return any(stage.topic == self._load.topic for stage in self._history.stages)
+
+
+def _records_end(partition: Partition, start: int, end: int) -> int:
+    """Return the offset after the last record in a range, or 0. Consumers need not commit transaction markers."""
+    for offset in reversed(range(start, end)):
+        try:
+            if any(record.offset == offset for record in partition.read(offset, 1)):
+                return offset + 1
+        except OffsetOutOfRangeError:  # a repartition topic is trimmed once it has been processed
+            return 0
+    return 0
+
+
+class OutputObserver:
+    """Pairs the records of an output topic with the inputs that have the same key, in order."""
+
+    def __init__(self, reader: Consumer, load: Load) -> None:
+        self._reader = reader
+        self._times = [inf] * len(load.records)
+        self._count = 0
+        self._unpaired: dict[bytes | None, deque[int]] = defaultdict(deque)
+        for number, record in enumerate(load.records):
+            self._unpaired[record.key].append(number)
+
+    def discover(self) -> bool:
+        return False
+
+    def observe(self) -> None:
+        records = self._reader.poll(POLL_MS / 1_000, POLL_RECORDS)
+        now = monotonic_seconds()
+        for record in records:
+            if not (numbers := self._unpaired.get(record.key)):
+                raise BenchmarkError(
+                    f"an output with the key {record.key!r:.80} matches no input; {_PAIRING}"
+                )
+            self._times[numbers.popleft()] = now
+        self._count += len(records)
+
+    def has_finished(self, count: int) -> bool:
+        return self._count >= count
+
+    def progress(self, count: int) -> object:
+        return self._count
+
+    def waiting(self, count: int) -> str | None:
+        if self._count >= count:
+            return None
+        return f"it wrote {plural(self._count, 'output')} for {plural(count, 'input')}; {_PAIRING}"
+
+    def times(self) -> list[float]:
+        return self._times

@@ -1,0 +1,260 @@
+"""Start and inspect the three kinds of pipeline: streams applications, a handler and a command."""
+
+from __future__ import annotations
+
+import os
+import signal
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.backends.local.admin import brokers_of
+from streamlog.benchmarking.completion import Stage
+from streamlog.benchmarking.threads import STOP_SECONDS, Background
+from streamlog.client.groups.handling import check_blocking
+from streamlog.errors import BenchmarkError, ConfigError
+from streamlog.errors.wording import readable
+from streamlog.streams.app import Streams
+from streamlog.streams.rows.formats import written_format
+from streamlog.streams.running.main_loop import already_running, topics_read
+from streamlog.streams.running.topics import input_formats, input_topics
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.report import Report
+    from streamlog.streams.program import Program
+
+LOG_BYTES_SHOWN: Final = 400
+
+
+class Pipeline(ABC):
+    """A user's pipeline, which is started again for each trial.
+
+    Attributes:
+        topic: The topic that gets the load.
+        format: Serializes the values of that topic.
+    """
+
+    def __init__(self, name: str, topic: str, output: str | None) -> None:
+        self.name, self.topic, self.output = name, topic, output
+        self.format = written_format()
+        self.notes: list[str] = []
+        self._threads: list[Background] = []
+
+    @abstractmethod
+    def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
+        """Start the pipeline until `stack` is closed. It may keep files in `directory`."""
+
+    @abstractmethod
+    def awaited(self) -> str | None:
+        """Return the reason why it is not ready for records yet, if there is one."""
+
+    @abstractmethod
+    def stages(self) -> set[Stage]:
+        """Return the stages that are known so far."""
+
+    def check(self) -> None:
+        """Raise an error if it has failed."""
+        for thread in self._threads:
+            thread.check()
+
+    def reports(self) -> list[Report]:
+        """Return the reports of the last trial."""
+        return []
+
+
+def pipeline_of(given: Any, topic: str | None, output: str | None, options: dict[str, Any]) -> Pipeline:
+    """Return the pipeline for the arguments of `benchmark_pipeline`, or raise ConfigError."""
+    if callable(given):
+        return Handler(given, topic or "input", output, options)
+    if options:
+        option = next(iter(options))
+        raise ConfigError(f"unknown argument {option!r}; only a handler takes further options", option=option)
+    parts = [given] if isinstance(given, Streams) else given if isinstance(given, (list, tuple)) else []
+    if parts and all(isinstance(part, Streams) for part in parts):
+        if output is not None:
+            raise ConfigError("a streams application names its own outputs; omit output", option="output")
+        return Applications([app.program for app in parts], topic)
+    if parts and all(isinstance(part, (str, os.PathLike)) for part in parts):
+        if topic is None:
+            raise ConfigError("set topic to the name of the topic that the command reads", option="topic")
+        return Command(list(map(str, parts)), topic, output)
+    allowed = 'a Streams application or a list of them, a handler, or a command such as ["python", "app.py"]'
+    raise ConfigError(
+        f"invalid pipeline={given!r:.80}: expected {allowed}", option="pipeline", allowed=allowed
+    )
+
+
+class Applications(Pipeline):
+    """Streams applications, which may read each other's output."""
+
+    def __init__(self, programs: Sequence[Program], topic: str | None) -> None:
+        self._originals = programs
+        self._written = {name for program in programs for name in program.outputs}
+        read = {name for program in programs for name in topics_read(program)}
+        if topic is None and len(read - self._written) == 1:
+            (topic,) = read - self._written
+        if topic is None or topic not in read:
+            allowed = ", ".join(map(repr, sorted(read))) or "nothing"
+            raise ConfigError(
+                f"set topic to the input that gets the records; the application reads {allowed}",
+                option="topic",
+                value=topic,
+                allowed=allowed,
+            )
+        super().__init__(", ".join(program.name for program in programs), topic, None)
+        for program in programs:
+            if program.engine is not None:
+                raise already_running(program)
+            self.format = input_formats(program).get(topic, self.format)
+            if any(node.holds_results or node.ticks for node in program.topology.nodes):
+                self.notes.append(
+                    "the time for which windows, joins or timers hold results back is not included"
+                )
+
+    def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
+        self._programs = [program.copy_for(cluster, str(directory / "state")) for program in self._originals]
+        counts = {name: count for program in self._programs for name, count in program.outputs.items()}
+        for name in (name for program in self._programs for name in input_topics(program)):
+            if name not in cluster.topics:
+                cluster.create_topic(name, counts.get(name))
+                if name not in self._written:
+                    self.notes.append(f"the input topic {name!r} was empty; use setup to fill it")
+        self._threads = []
+        for program in self._programs:
+            program.isolation_level = "read_committed"  # for a backlog; see `Driver`
+            run, name = program.threaded_run(False), f"application {program.name!r}"
+            self._threads.append(stack.enter_context(Background(name, run.run, run.stop, timeout)))
+
+    def awaited(self) -> str | None:
+        engines = [program.engine for program in self._programs]
+        is_ready = all(engine and engine.owns_all_partitions for engine in engines)
+        return None if is_ready else "it has not restored its stores"
+
+    def stages(self) -> set[Stage]:
+        return {stage for program in self._programs for stage in _stages_of(program)}
+
+    def reports(self) -> list[Report]:
+        return [program.profile.report() for program in self._programs if program.profile]
+
+
+def _stages_of(program: Program) -> Iterator[Stage]:
+    outputs = {repr(topic): topic for topic in program.outputs}
+    all_sinks = {node.detail for node in program.topology.nodes if node.kind == "to"}
+    for plan in program.last_engine.plans if program.last_engine else ():
+        # Any stage may write the outputs that have no step: dead letters and late records.
+        sinks = {node.detail for node in plan.nodes if node.kind == "to"} | (outputs.keys() - all_sinks)
+        is_computed = not sinks <= outputs.keys()
+        writes = (
+            None if is_computed else frozenset([*plan.sends.values(), *(outputs[sink] for sink in sinks)])
+        )
+        yield from (Stage(program.name, topic, writes) for topic in plan.sources)
+
+
+class Handler(Pipeline):
+    """A function that `ConsumerGroup.run` calls, or `Cluster.process` if there is an output topic."""
+
+    def __init__(
+        self, handler: Callable[..., Any], topic: str, output: str | None, options: dict[str, Any]
+    ) -> None:
+        super().__init__(getattr(handler, "__name__", type(handler).__name__), topic, output)
+        try:
+            check_blocking(handler)
+        except ConfigError:
+            message = f"the handler {self.name} is async; benchmark it as a step of a streams application"
+            raise ConfigError(message, option="pipeline") from None
+        self._handler = handler
+        self._options: dict[str, Any] = {**options, "isolation_level": "read_committed", "stop_at_end": False}
+
+    def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
+        group = self._group = cluster.consumer_group("benchmark", [self.topic])
+        if self.output is None:
+            run = partial(group.run, self._handler, **self._options)
+        else:
+            run = partial(cluster.process, group, self._handler, self.output, **self._options)
+        self._threads = [stack.enter_context(Background("the handler", run, group.stop, timeout))]
+
+    def awaited(self) -> str | None:
+        has_all = len(self._group.members()) == self._options.get("workers", 1)
+        return (
+            None if has_all and self._group.state == "Stable" else "its workers have not joined their group"
+        )
+
+    def stages(self) -> set[Stage]:
+        return {Stage(self._group.group_id, self.topic)}
+
+    def reports(self) -> list[Report]:
+        return [self._group.report()]
+
+
+class Command(Pipeline):
+    """A Kafka client program in another process, which connects to a listener."""
+
+    def __init__(self, words: list[str], topic: str, output: str | None) -> None:
+        # Further arguments could hold passwords, and results are shared.
+        named = [os.path.basename(word) for word in words[:2] if "=" not in word and ":" not in word]
+        super().__init__(" ".join(named), topic, output)
+        self._words = words
+
+    def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
+        import subprocess
+
+        self._cluster, self._log = cluster, directory / "output.log"
+        self._unfetched = {(self.topic, partition.number) for partition in cluster.topic(self.topic)}
+        address = stack.enter_context(cluster.listen()).bootstrap_servers
+        try:
+            self._process = subprocess.Popen(
+                [word.replace("{bootstrap}", address) for word in self._words],
+                env={**os.environ, "KAFKA_BOOTSTRAP_SERVERS": address},
+                stdin=subprocess.DEVNULL,
+                stdout=stack.enter_context(self._log.open("wb")),
+                stderr=subprocess.STDOUT,
+                start_new_session=True,
+            )
+        except OSError as error:
+            raise BenchmarkError(f"cannot start {self._words[0]!r}: {error.strerror}") from error
+        stack.callback(self._end, signal.SIGKILL)
+        stack.callback(self._end, signal.SIGTERM)
+
+    def _end(self, number: int) -> None:
+        """Signal the command and its child processes, and wait for it."""
+        from subprocess import TimeoutExpired
+
+        with suppress(ProcessLookupError, PermissionError, TimeoutExpired):
+            os.killpg(self._process.pid, number)
+            self._process.wait(STOP_SECONDS)
+
+    def awaited(self) -> str | None:
+        """Wait for fetches, because a consumer that starts at the latest offset would miss earlier records."""
+        for listener in brokers_of(self._cluster).listeners:
+            for _, offsets in listener.waiting_fetches():
+                self._unfetched -= offsets.keys()
+        if self._unfetched:
+            return (
+                f"it is not waiting for records from every partition of {self.topic!r}; it must connect to "
+                f"$KAFKA_BOOTSTRAP_SERVERS, or to the argument {{bootstrap}}{self._last_output()}"
+            )
+        for group in map(self._cluster.consumer_group, self._cluster.groups):
+            if self.output is None and group.members() and not group.topics:
+                return f"group {group.group_id!r} has no partitions; use setup to create its topics"
+        return None
+
+    def stages(self) -> set[Stage]:
+        return {
+            Stage(group.group_id, topic)
+            for group in map(self._cluster.consumer_group, self._cluster.groups)
+            for topic in {*group.topics, *(tp.topic for tp in group.offsets())}
+        }
+
+    def check(self) -> None:
+        if (code := self._process.poll()) is not None:
+            raise BenchmarkError(f"the command exited with code {code} during the trial{self._last_output()}")
+
+    def _last_output(self) -> str:
+        with self._log.open("rb") as log:
+            log.seek(max(0, self._log.stat().st_size - LOG_BYTES_SHOWN))
+            text = b" ".join(log.read().split())
+        return f". Its output ends with: {readable(text)}" if text else ""

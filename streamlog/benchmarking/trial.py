@@ -1,0 +1,204 @@
+"""Run a pipeline once on a temporary cluster: start it, warm it up, send the load and wait for the last record."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from math import inf
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from streamlog.backends.local.opening import open_cluster
+from streamlog.benchmarking.driver import Driver, Load
+from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures
+from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver
+from streamlog.benchmarking.pipelines import Command, Pipeline
+from streamlog.benchmarking.threads import Background
+from streamlog.client.cluster.internals import runtime_of
+from streamlog.errors import BenchmarkError
+from streamlog.errors.redacting import describe_error
+from streamlog.runtime.clock import monotonic_seconds
+
+if TYPE_CHECKING:
+    from streamlog.benchmarking.inputs import Inputs
+    from streamlog.benchmarking.settings import Settings
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.report import Report
+
+QUIET_SECONDS: Final = 0.25
+"""How long a command is watched for further output after its last record."""
+
+
+class Trials:
+    """Runs the trials of one benchmark, one at a time."""
+
+    _observer: CommitObserver | OutputObserver
+
+    def __init__(
+        self,
+        pipeline: Pipeline,
+        inputs: Inputs,
+        settings: Settings,
+        setup: Callable[[Cluster], object] | None,
+        timeout: float,
+    ) -> None:
+        self._pipeline, self._inputs, self._settings = pipeline, inputs, settings
+        self._setup, self._timeout = setup, timeout
+        self._is_command = isinstance(pipeline, Command)
+
+    def run(self, count: int, rate: float | None = None) -> Trial:
+        """Measure `count` records at a rate, or as a backlog."""
+        warmup = self._settings.warmup
+        with ExitStack() as stack:
+            self._start(warmup + count, stack)
+            if warmup:
+                self._feed(range(warmup), None)
+            self._wait_until(self._pipeline.awaited)
+            self._observer.discover()
+            is_atomic = rate is None and not self._is_command  # a command may read uncommitted records
+            driver = self._feed(range(warmup, warmup + count), rate, is_atomic)
+            ended = monotonic_seconds() - driver.started
+            finished = [time - driver.started for time in self._observer.times()[warmup:]]
+            self._check_topics(markers=int(is_atomic))
+            notes = list(self._later_work()) if max(finished) < inf else []
+        if rate is None:
+            trial = backlog_figures(count, driver.seconds, max(finished))
+        else:
+            trial = rate_figures(rate, driver.sent, finished, ended)
+        reports = self._pipeline.reports()
+        notes += (note for report in reports for note in _omitted(report))
+        steps = tuple(step for report in reports for step in report.steps)
+        return replace(trial, steps=steps, notes=(*trial.notes, *notes))
+
+    def _start(self, count: int, stack: ExitStack) -> None:
+        from tempfile import TemporaryDirectory
+
+        pipeline, settings, records = self._pipeline, self._settings, self._inputs.take(count)
+        directory = Path(stack.enter_context(TemporaryDirectory(prefix="streamlog-benchmark-")))
+        self._cluster = cluster = stack.enter_context(
+            open_cluster(
+                directory / "cluster",
+                sync=settings.sync,
+                num_partitions=settings.partitions,
+                auto_create_topics=True,
+                log_retention_ms=-1,
+            )
+        )
+        self._create_topics()
+        paired = pipeline.output if self._is_command else None
+        if paired:
+            records = [
+                one if one.key is not None else replace(one, key=b"%d" % n) for n, one in enumerate(records)
+            ]
+        self._load = Load(pipeline.topic, records, settings.partitions)
+        pipeline.start(cluster, directory, stack, self._timeout)
+        self._wait_until(pipeline.awaited)
+        if paired:
+            reader = stack.enter_context(cluster.consumer(isolation_level="read_committed"))
+            reader.assign([partition.topic_partition for partition in cluster.topic(paired)])
+            self._observer = OutputObserver(reader, self._load)
+        else:
+            self._observer = CommitObserver(cluster, pipeline, self._load)
+            if not self._is_command:
+                self._wait_until(self._unread_setup)
+
+    def _create_topics(self) -> None:
+        cluster, pipeline = self._cluster, self._pipeline
+        if self._setup is not None:
+            try:
+                self._setup(cluster)
+            except Exception as error:
+                raise BenchmarkError(f"setup failed: {describe_error(error)}") from error
+        topic = cluster.create_topic(pipeline.topic, self._settings.partitions, exist_ok=True)
+        if any(partition.high_watermark for partition in topic):
+            raise BenchmarkError(
+                f"setup must leave the topic {topic.name!r} empty; use warmup to build state"
+            )
+        if pipeline.output is not None:
+            cluster.create_topic(pipeline.output, exist_ok=True)
+
+    def _unread_setup(self) -> str | None:
+        self._observer.observe()
+        return self._observer.waiting(0)
+
+    def _wait_until(self, awaited: Callable[[], str | None]) -> None:
+        deadline = monotonic_seconds() + self._timeout
+        while (reason := awaited()) is not None:
+            self._pipeline.check()
+            if monotonic_seconds() > deadline:
+                raise BenchmarkError(
+                    f"the pipeline was not ready within timeout={self._timeout:g} s: {reason}"
+                )
+            runtime_of(self._cluster).waiter().wait(POLL_MS)
+
+    def _feed(self, numbers: range, rate: float | None, is_atomic: bool = False) -> Driver:
+        driver = Driver(self._cluster, self._load, numbers, rate, is_atomic)
+        with Background("the driver", driver.run, driver.stop, self._timeout) as sending:
+            self._observe_until(lambda: sending.has_ended)
+        self._drain(numbers.stop, inf if rate is None else monotonic_seconds() + self._timeout)
+        return driver
+
+    def _observe_until(self, condition: Callable[[], bool]) -> None:
+        while not condition():
+            self._pipeline.check()
+            self._observer.observe()
+
+    def _drain(self, count: int, deadline: float) -> None:
+        """Wait until the records are finished, or until the pipeline is still working after the deadline."""
+        observer = self._observer
+        progress, changed = observer.progress(count), monotonic_seconds()
+        while not observer.has_finished(count) and changed < deadline:
+            self._pipeline.check()
+            observer.observe()
+            if (current := observer.progress(count)) != progress:
+                progress, changed = current, monotonic_seconds()
+            elif monotonic_seconds() > changed + self._timeout:
+                raise BenchmarkError(
+                    f"the pipeline stalled for timeout={self._timeout:g} s: {observer.waiting(count)}"
+                )
+
+    def _check_topics(self, markers: int) -> None:
+        """Raise BenchmarkError if the observed offsets do not describe the load."""
+        topic = self._cluster.topic(self._load.topic)
+        for partition, numbers in zip(topic, self._load.numbers, strict=True):
+            if partition.high_watermark > len(numbers) + markers:
+                raise BenchmarkError(f"cannot measure a pipeline that writes to its own input {topic.name!r}")
+        if self._observer.discover():
+            raise BenchmarkError("a consumer of the pipeline started during the trial; increase warmup")
+
+    def _later_work(self) -> Iterator[str]:
+        """Yield notes about work that the figures may leave out."""
+        if self._observer.waiting(len(self._load.records)):
+            yield "records from a loop or a timer were still in the pipeline at the end, and are not included"
+        if not self._is_command:
+            return
+        written, deadline = self._written(), monotonic_seconds() + QUIET_SECONDS
+        self._observe_until(lambda: monotonic_seconds() > deadline)
+        self._observer.observe()
+        if self._pipeline.output is None:
+            groups = ", ".join(sorted({repr(stage.group) for stage in self._pipeline.stages()}))
+            yield (
+                f"measured up to the offset commits of {groups}, so the figures include any auto-commit "
+                "interval; set output to measure up to an output topic"
+            )
+            if self._written() != written:
+                yield "the command wrote records after its last commit, so it is slower than the figures show"
+
+    def _written(self) -> int:
+        cluster = self._cluster
+        return sum(partition.high_watermark for name in cluster.topics for partition in cluster.topic(name))
+
+
+def _omitted(report: Report) -> Iterator[str]:
+    causes = {
+        "failed and were skipped": report.skipped,
+        "were late": report.late,
+        "had no key": report.dropped,
+    }
+    for cause, count in causes.items():
+        if count:
+            share = count / max(count, report.records)
+            amount = f"{share:.0%}" if share >= 0.01 else "under 1%"
+            yield f"{amount} of the records {cause}; they count as finished"
