@@ -9,11 +9,12 @@ from __future__ import annotations
 
 import sys
 import time
+import timeit
 
 from streamlog import Streams
 from streamlog.testing import BenchmarkResult, benchmark_pipeline
 
-STEP_SECONDS = 0.005
+STEP_SECONDS = 0.01
 TRIES = 10
 
 
@@ -24,7 +25,7 @@ def application(seconds: float) -> Streams:
 
 
 def backlog(seconds: float) -> BenchmarkResult:
-    return benchmark_pipeline(application(seconds), str, backlog=80, warmup=5)
+    return benchmark_pipeline(application(seconds), str, backlog=40, warmup=2)
 
 
 def check(is_met: bool, text: str) -> bool:
@@ -33,7 +34,7 @@ def check(is_met: bool, text: str) -> bool:
 
 
 def check_capacity(name: str, pipeline: object) -> bool:
-    result = benchmark_pipeline(pipeline, str, p99_ms=250, seconds=1, warmup=5, repeats=3)
+    result = benchmark_pipeline(pipeline, str, p99_ms=250, seconds=1.5, warmup=5, repeats=3)
     found, known = result.records_per_second, 1 / STEP_SECONDS
     error = found / known - 1
     return check(
@@ -42,6 +43,8 @@ def check_capacity(name: str, pipeline: object) -> bool:
 
 
 def main() -> int:
+    actual = timeit.timeit(lambda: time.sleep(STEP_SECONDS), number=200) / 200
+    print(f"a sleep of {STEP_SECONDS * 1_000:g} ms takes {actual * 1_000:.2f} ms here")
     checks = [
         check_capacity("an application", application(STEP_SECONDS)),
         check_capacity("a handler", lambda record: time.sleep(STEP_SECONDS)),

@@ -18,6 +18,8 @@ SHORTFALL: Final = 0.05
 """A rate counts as reached unless it is missed by more than this share."""
 JITTER_SECONDS: Final = 0.05
 """The delay of the driver that a busy machine can cause at any rate."""
+GROWTH_SECONDS_MIN: Final = 0.04
+"""A smaller rise in latency between the halves of a trial can be noise."""
 PERCENTILE_RECORDS: Final = 100
 
 
@@ -92,6 +94,8 @@ def rate_figures(rate: float, sent: Sequence[float], finished: Sequence[float], 
         overloaded = _is_overloaded(achieved / offered, waits, seconds)
         if _latency(delays).p99_ms > max(2, latency.p99_ms / 2):
             notes.append("in some trials, the driver's own delay was more than half of the 99th percentile")
+        if not overloaded and latency.p50_ms / 1_000 > seconds / 4:
+            notes.append("some trials were too short for their latency to reveal overload; increase seconds")
         if count < PERCENTILE_RECORDS:
             notes.append(f"with fewer than {PERCENTILE_RECORDS} records, the 99th percentile is the maximum")
     return Trial(
@@ -113,8 +117,9 @@ def _is_overloaded(share: float, waits: list[float], seconds: float) -> bool:
     uses the mean, because the queue may be in just one partition.
     """
     half = len(waits) // 2
-    growth = (sum(waits[-half:]) - sum(waits[:half])) / half / (seconds / 2)
-    return share < 2 / 3 or (share < 1 - SHORTFALL and growth > SHORTFALL / 2)
+    growth = (sum(waits[-half:]) - sum(waits[:half])) / half
+    is_growing = growth > max(GROWTH_SECONDS_MIN, SHORTFALL * seconds / 4)
+    return share < 2 / 3 or (share < 1 - SHORTFALL and is_growing)
 
 
 def _latency(seconds: Iterable[float]) -> Latency:

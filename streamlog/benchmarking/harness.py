@@ -96,9 +96,11 @@ def benchmark_pipeline(
     subject = pipeline_of(pipeline, topic, output, options)
     if output == subject.topic:
         raise ConfigError(f"output={output!r} is also the input topic; choose another", option="output")
-    with open_inputs(records, subject.format.encode_one) as inputs:
+    with open_inputs(records, subject.encode) as inputs:
         trials, capacities = _repeat(Trials(subject, inputs, settings, setup, timeout), settings, repeats)
     notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
+    if os.getloadavg()[0] > 1.5 * (os.cpu_count() or 1):
+        notes.append("the machine was busy: its load average exceeded its number of CPUs")
     return BenchmarkResult(
         name=subject.name,
         settings=settings,

@@ -18,8 +18,9 @@ from streamlog.client.groups.handling import check_blocking
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
-from streamlog.streams.rows.formats import written_format
+from streamlog.streams.rows.formats import uses_registry, written_format
 from streamlog.streams.running.main_loop import already_running, topics_read
+from streamlog.streams.running.step_names import lambda_name
 from streamlog.streams.running.topics import input_formats, input_topics
 
 if TYPE_CHECKING:
@@ -35,12 +36,11 @@ class Pipeline(ABC):
 
     Attributes:
         topic: The topic that gets the load.
-        format: Serializes the values of that topic.
     """
 
     def __init__(self, name: str, topic: str, output: str | None) -> None:
         self.name, self.topic, self.output = name, topic, output
-        self.format = written_format()
+        self._format = written_format()
         self.notes: list[str] = []
         self._threads: list[Background] = []
 
@@ -55,6 +55,14 @@ class Pipeline(ABC):
     @abstractmethod
     def stages(self) -> set[Stage]:
         """Return the stages that are known so far."""
+
+    def encode(self, value: Any) -> bytes | None:
+        """Serialize a value for the input topic."""
+        if uses_registry(self._format):
+            raise ConfigError(
+                "the input has a registered schema; return encoded bytes, or take a topic's records"
+            )
+        return self._format.encode_one(value)
 
     def check(self) -> None:
         """Raise an error if it has failed."""
@@ -109,7 +117,7 @@ class Applications(Pipeline):
         for program in programs:
             if program.engine is not None:
                 raise already_running(program)
-            self.format = input_formats(program).get(topic, self.format)
+            self._format = input_formats(program).get(topic, self._format)
             if any(node.holds_results or node.ticks for node in program.topology.nodes):
                 self.notes.append(
                     "the time for which windows, joins or timers hold results back is not included"
@@ -160,7 +168,8 @@ class Handler(Pipeline):
     def __init__(
         self, handler: Callable[..., Any], topic: str, output: str | None, options: dict[str, Any]
     ) -> None:
-        super().__init__(getattr(handler, "__name__", type(handler).__name__), topic, output)
+        name = lambda_name(handler) or str(getattr(handler, "__name__", type(handler).__name__))
+        super().__init__(name, topic, output)
         try:
             check_blocking(handler)
         except ConfigError:

@@ -13,7 +13,7 @@ from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import monotonic_seconds
 
 STOP_SECONDS: Final = 5.0
-"""How long a trial that has failed waits for a thread, and how long a command gets before it is killed."""
+"""The time to stop that a command gets before it is killed, and that a thread gets after a failure."""
 
 
 class Background:

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from streamlog.client.report import Report
 
 QUIET_SECONDS: Final = 0.25
-"""How long a command is watched for further output after its last record."""
+"""The time for which a command is watched for further output after its last record."""
 
 
 class Trials:
@@ -67,6 +67,8 @@ class Trials:
             trial = backlog_figures(count, driver.seconds, max(finished))
         else:
             trial = rate_figures(rate, driver.sent, finished, ended)
+        if not all(self._load.numbers):
+            notes.append("some input partitions got no records, which idles workers and keeps windows open")
         reports = self._pipeline.reports()
         notes += (note for report in reports for note in _omitted(report))
         steps = tuple(step for report in reports for step in report.steps)

@@ -133,8 +133,16 @@ def test_skipped_records_and_held_results_are_noted():
     app = Streams(":memory:", "app", on_error="skip")
     values = app.stream("in", value="json").map(lambda number: 1 // (number % 2))
     values.group_by(str).window(tumbling("1h")).count("n").emit("final").to("out")
-    text = str(measure(app, int, backlog=10))
+    text = str(measure(app, lambda number: ("key", number), backlog=10))
+    assert "partitions got no records" in text
     assert "50% of the records failed" in text and "hold results back" in text
+
+
+def test_values_are_not_encoded_with_a_guessed_schema():
+    app = Streams(":memory:", "app")
+    app.stream("in", value="schema").to("out")
+    with pytest.raises(BenchmarkError, match="has a registered schema"):
+        measure(app, lambda number: {"n": number})
 
 
 def test_failures_are_raised():

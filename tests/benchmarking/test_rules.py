@@ -49,9 +49,15 @@ def test_overload_shows_the_whole_queue():
 
 
 def test_constant_delay_and_periodic_commits_are_not_overload():
-    assert not queued(95, 100, delay=3).overloaded
+    delayed = queued(95, 100, delay=3)
+    assert not delayed.overloaded and "too short" in delayed.notes[0]
     sent = [number / 100 for number in range(200)]
     assert not rate_figures(100, sent, [ceil(time * 2 + 0.3) / 2 for time in sent], 3).overloaded
+
+
+def test_pause_at_the_end_of_a_short_trial_is_not_overload():
+    sent = [number / 100 for number in range(50)]
+    assert not rate_figures(100, sent, [time + 0.06 * (time > 0.38) for time in sent], 1).overloaded
 
 
 def test_latency_starts_at_the_scheduled_time_if_the_driver_pauses():

@@ -20,11 +20,12 @@ def step_name(node: Node) -> str:
     """Return a name such as `map(parse)` or `map(lambda at app.py:12)`."""
     if isinstance(node, RepartitionNode):
         return f"repartition({node.name!r})"
-    names = filter(None, map(_lambda_name, node.functions))
+    names = filter(None, map(lambda_name, node.functions))
     return _UNNAMED.sub(lambda match: next(names, match[0]) if match[1] else match[0], repr(node))
 
 
-def _lambda_name(function: object) -> str | None:
+def lambda_name(function: object) -> str | None:
+    """Return a name with the file and line of a lambda, or None for anything else."""
     for _ in range(2):  # a column function can hold the wrapper for `with_key`
         function = getattr(function, "given", function)
     if not isinstance(function, FunctionType) or function.__code__.co_name != "<lambda>":
