@@ -1,4 +1,4 @@
-"""Check `benchmark_pipeline` against a step that sleeps for a known time. This takes under three minutes.
+"""Check `benchmark_pipeline` against a step that sleeps for a known time. This takes about three minutes.
 
     python -m benchmarks.pipeline_accuracy
 

@@ -19,6 +19,7 @@ def templates() -> Any:
     """Return the Jinja environment, or raise UnsupportedOperationError if the `ui` extra is missing."""
     jinja = require("jinja2", "the page of a benchmark", "ui")
     loaders = [jinja.PackageLoader("streamlog.ui", folder) for folder in ("templates", "static")]
+    loaders.append(jinja.PackageLoader("streamlog", "benchmarking"))
     environment = jinja.Environment(
         loader=jinja.ChoiceLoader(loaders), autoescape=True, undefined=jinja.StrictUndefined, trim_blocks=True
     )
@@ -28,7 +29,7 @@ def templates() -> Any:
 
 def render(result: BenchmarkResult, summary: Summary) -> str:
     """Return the page."""
-    template = templates().get_template("benchmark.html")
+    template = templates().get_template("page.html")
     return str(template.render(result=result, summary=summary, plot=_latency_plot(result)))
 
 
