@@ -111,7 +111,7 @@ class ConsumerGroup:
 
         Returns:
             Kafka's name for the state: `"Empty"`, `"PreparingRebalance"`, `"CompletingRebalance"`, `"Stable"`
-                or `"Dead"`.
+                or `"Dead"`, and with `group.protocol=consumer` also `"Assigning"` or `"Reconciling"`.
         """
         return await self._workers.call(lambda: self._blocking.state)
 

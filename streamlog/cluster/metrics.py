@@ -211,7 +211,9 @@ def read_groups(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
             parked += broker.coordinators.groups.waiting_count
             loaded += broker.coordinators.groups.loaded_count
     states = [group.view.state.value for group in hosted]
-    yield f"{GROUPS},protocol=classic", {"group-count": len(hosted)}
+    types = [group.view.group_type for group in hosted]
+    for group_type in ("classic", "consumer"):
+        yield f"{GROUPS},protocol={group_type}", {"group-count": types.count(group_type)}
     yield f"{GROUPS},state=active", {"num-partitions": loaded}
     yield f"{GROUP_METADATA}NumGroups", {"Value": len(hosted)}
     for state in ("PreparingRebalance", "CompletingRebalance", "Stable", "Dead", "Empty"):

@@ -5,13 +5,13 @@ Options can be passed as keywords (`linger_ms=20`) or in a `config` mapping unde
 are in each class's `DOTTED` mapping. `describe` lists all options with their defaults and allowed values.
 
 1. Defaults are those of Kafka 4, except for `auto_offset_reset`, `batch_size`, `partitioner`,
-   `auto_create_topics`, `group_initial_rebalance_delay_ms` and
+   `auto_create_topics`, `group_initial_rebalance_delay_ms`, `group_consumer_heartbeat_interval_ms` and
    `replica_high_watermark_checkpoint_interval_ms`. The description of each gives the reason.
 2. Every queue, cache and retry loop that can grow is bounded by an option.
 3. `from_options` checks each value, and also the constraints between options.
 
-The options follow Kafka's ProducerConfig, ConsumerConfig, TopicConfig and ServerConfigs. Interceptors and the
-KIP-848 group settings are not implemented.
+The options follow Kafka's ProducerConfig, ConsumerConfig, TopicConfig and ServerConfigs. Interceptors are not
+implemented.
 """
 
 from __future__ import annotations

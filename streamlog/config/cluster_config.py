@@ -287,6 +287,15 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         int, _MS, "Maximum `session_timeout_ms` that a member may request."
     ] = 1_800_000
     group_max_size: Annotated[int, _COUNT, "Maximum number of members in a group."] = INT32_MAX
+    group_consumer_session_timeout_ms: Annotated[
+        int, _COUNT, "Session timeout of Kafka clients with `group.protocol=consumer`."
+    ] = 45_000
+    group_consumer_heartbeat_interval_ms: Annotated[
+        int,
+        _COUNT,
+        "Heartbeat interval of Kafka clients with `group.protocol=consumer`. Kafka's default is 5000, but a"
+        " rebalance takes up to two intervals.",
+    ] = 500
 
     # Transactions and idempotent producers.
     transaction_state_log_num_partitions: Annotated[
@@ -421,6 +430,10 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
             option = "group_min_session_timeout_ms"
             allowed = f"<= group.max.session.timeout.ms = {self.group_max_session_timeout_ms}"
             raise self.conflict(option, allowed, "decrease it or increase the maximum")
+        if self.group_consumer_heartbeat_interval_ms >= self.group_consumer_session_timeout_ms:
+            option = "group_consumer_heartbeat_interval_ms"
+            allowed = f"< group.consumer.session.timeout.ms = {self.group_consumer_session_timeout_ms}"
+            raise self.conflict(option, allowed, "otherwise healthy members are removed")
         if self.replica_fetch_wait_max_ms > self.replica_lag_time_max_ms:
             option = "replica_fetch_wait_max_ms"
             allowed = f"<= replica.lag.time.max.ms = {self.replica_lag_time_max_ms}"

@@ -83,6 +83,8 @@ class Decision(msgspec.Struct, Generic[ChangeT]):
 
     This is set for records that unblock other clients, such as a new assignment or the end of a transaction.
     """
+    awaits_replication: bool = False
+    """Whether the replies reveal earlier records, and so wait for their replication even without new ones."""
 
     @property
     def is_empty(self) -> bool:

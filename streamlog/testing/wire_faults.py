@@ -25,6 +25,7 @@ PRODUCE: Final = 0
 FETCH: Final = 1
 METADATA: Final = 3
 ALTER_REPLICA_LOG_DIRS: Final = 34
+CONSUMER_GROUP_HEARTBEAT: Final = 68
 
 
 class FaultyRequests:
@@ -146,7 +147,8 @@ def split_by_topic(exchange: Exchange, topic: str | None) -> tuple[Message, Mess
     """Split a request into the part for one topic and the rest, which is None if nothing remains."""
     message = exchange.message
     top_level = [found for found in _topics(exchange, message) if found[1] in message]
-    if topic is None or all(name == topic for name, _, _ in top_level):
+    is_atomic = exchange.api_key == CONSUMER_GROUP_HEARTBEAT  # it has no result per topic
+    if topic is None or is_atomic or all(name == topic for name, _, _ in top_level):
         return message, None
     matching, rest = dict(message), dict(message)
     for field in {field for _, field, _ in top_level}:

@@ -153,6 +153,8 @@ ROWS: dict[str, tuple[object, object, object, object, tuple[object, ...]]] = {
     "cluster.group_initial_rebalance_delay_ms": (0, 3_000, 3_000, None, (-1, INT32)),
     "cluster.group_min_session_timeout_ms": (6_000, 10, 10, None, (-1, INT32)),
     "cluster.group_max_session_timeout_ms": (1_800_000, 7_000, 7_000, None, (-1, INT32)),
+    "cluster.group_consumer_session_timeout_ms": (45_000, 6_000, 6_000, None, (0, INT32)),
+    "cluster.group_consumer_heartbeat_interval_ms": (500, 50, 50, None, (0, INT32)),
     "cluster.group_max_size": (INT32_MAX, 1, 1, None, (0, INT32)),
     "cluster.transaction_state_log_num_partitions": (50, 1, 1, None, (0, INT32)),
     "cluster.transaction_state_log_replication_factor": (3, 1, 1, None, (0, 32_768)),
@@ -503,6 +505,7 @@ def test_heartbeat_interval_must_be_below_the_session_timeout() -> None:
 
 CLUSTER_CONFLICTS = [
     {"group_min_session_timeout_ms": 2_000_000},
+    {"group_consumer_heartbeat_interval_ms": 45_000},
     {"replica_lag_time_max_ms": 499},
     {"broker_session_timeout_ms": 2_000},
 ]

@@ -386,7 +386,7 @@ class Coordinator:
         partition = draft.shard.partition
         state = turn.partition_drafts.get(partition) or partition.state
         waits = (
-            decision.records or self.responses_await_replication
+            decision.records or decision.awaits_replication or self.responses_await_replication
         ) and state.high_watermark < state.log_end_offset
         return state.log_end_offset if waits else -1
 

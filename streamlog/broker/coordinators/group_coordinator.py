@@ -52,6 +52,8 @@ class GroupCoordinator(Coordinator):
             members_max=config.group_max_size,
             initial_rebalance_delay_ms=config.group_initial_rebalance_delay_ms,
             offsets_retention_ms=config.offsets_retention_minutes * 60_000,
+            consumer_session_timeout_ms=config.group_consumer_session_timeout_ms,
+            consumer_heartbeat_interval_ms=config.group_consumer_heartbeat_interval_ms,
         )
 
     # -- lookups, from any thread ----------------------------------------------------------------------------
@@ -123,9 +125,9 @@ class GroupCoordinator(Coordinator):
     # -- deciding --------------------------------------------------------------------------------------------
 
     def new_machine(self, name: str) -> GroupMachine:
-        return GroupMachine(name, self._limits, self._broker.incarnation, self._new_member_id)
+        return GroupMachine(name, self._limits, self._broker.incarnation, self.new_member_id)
 
-    def _new_member_id(self, client_id: str) -> str:
+    def new_member_id(self, client_id: str) -> str:
         # Truncate the client id so that the member id always fits in a record.
         name = client_id[:MEMBER_NAME_CHARACTERS_MAX] or "consumer"
         return f"{name}-{self._broker.runtime.random.getrandbits(128):032x}"
@@ -146,6 +148,8 @@ class GroupCoordinator(Coordinator):
         hosted, unknown = staged.hosted, None
         if isinstance(event, events.OffsetCommit):
             event, unknown = self._with_known_topics(turn, staged, pending, event)
+        elif isinstance(event, events.ConsumerGroupHeartbeat):
+            event = self.with_token(pending, event, topics=self._broker.metadata.image.topics)
         else:
             event = self.with_token(pending, event)
         decision = staged.machine.handle(event, turn.now_ms, turn.wall_ms)
@@ -165,6 +169,10 @@ class GroupCoordinator(Coordinator):
         """Add topic ids to a commit and remove unknown partitions. Also return an error for each of them."""
         if type(commit) is events.TxnOffsetCommit:
             check_epoch(turn, staged.hosted.partition, commit)
+        member = staged.machine.group.consumers.get(commit.member_id)
+        if member is not None:  # its offsets belong to the assigned topics, even if they have been recreated
+            assigned_ids = {topic: topic_id for topic, _, topic_id in member.held}
+            commit = msgspec.structs.replace(commit, topic_ids=assigned_ids)
         topic_ids, unknown = of_known_partitions(commit, self._broker.metadata.image.topics)
         commit = self.with_token(pending, commit, topic_ids=topic_ids)
         if unknown:

@@ -39,6 +39,7 @@ _KAFKA_NAMES: Final = {
     "JoinGroup": "JoinGroup",
     "SyncGroup": "SyncGroup",
     "Heartbeat": "Heartbeat",
+    "ConsumerGroupHeartbeat": "ConsumerGroupHeartbeat",
     "LeaveGroup": "LeaveGroup",
     "OffsetCommit": "OffsetCommit",
     "OffsetDelete": "OffsetDelete",

@@ -7,6 +7,12 @@ from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC as CONSU
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC as TRANSACTION_STATE_TOPIC
 from streamlog.core.cluster.cluster_image import TopicImage as TopicImage
 from streamlog.core.coordinator_partition import coordinator_partition as coordinator_partition
+from streamlog.core.group.consumer_assignment import preferred_assignor as preferred_assignor
+from streamlog.core.group.consumer_members import JOIN_EPOCH as JOIN_EPOCH
+from streamlog.core.group.consumer_members import ConsumerMember as ConsumerMember
+from streamlog.core.group.consumer_members import PartitionId as PartitionId
+from streamlog.core.group.group_events import ConsumerGroupHeartbeat as ConsumerGroupHeartbeat
+from streamlog.core.group.group_events import ConsumerGroupHeartbeatReply as ConsumerGroupHeartbeatReply
 from streamlog.core.group.group_events import DeleteGroup as DeleteGroup
 from streamlog.core.group.group_events import Heartbeat as Heartbeat
 from streamlog.core.group.group_events import JoinGroup as JoinGroup
@@ -21,6 +27,7 @@ from streamlog.core.group.group_events import OffsetDeleteReply as OffsetDeleteR
 from streamlog.core.group.group_events import SyncGroup as SyncGroup
 from streamlog.core.group.group_events import SyncGroupReply as SyncGroupReply
 from streamlog.core.group.group_events import TxnOffsetCommit as TxnOffsetCommit
+from streamlog.core.group.group_offsets import check_fetch as check_fetch
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX as PRODUCER_EPOCH_MAX
 from streamlog.core.transaction.transaction import STATE_NAMES as STATE_NAMES
 from streamlog.core.transaction.transaction import TransactionState as TransactionState

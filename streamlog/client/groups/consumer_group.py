@@ -177,6 +177,7 @@ class ConsumerGroup:
         """The state of the group, as named by Kafka.
 
         It is one of `"Empty"`, `"PreparingRebalance"`, `"CompletingRebalance"`, `"Stable"` and `"Dead"`.
+        A group with `group.protocol=consumer` is `"Assigning"` or `"Reconciling"` during a rebalance.
         """
         self._backend.check_usable()
         hosted = self._backend.coordinator.group(self.group_id)

@@ -5,10 +5,11 @@
 The rules modify the draft freely. The machine itself does not change until `apply`.
 
 Invariants:
- 1. The group's state changes only through `become`, which checks the transition table.
+ 1. A classic group's state changes only through `become`, which checks the transition table.
  2. A parked request (one that waits for a later decision) is answered exactly once, because `reply_to_join`
     and `reply_to_sync` unpark it.
- 3. A decision contains at most one group record, which is built from the final state.
+ 3. A decision contains at most one group record, which is built from the final state. The records of the
+    consumer protocol are the difference between the initial and the final state.
 
 Sources: Kafka GroupMetadataManager (classic groups), which spreads this logic over callbacks and timers.
 """
@@ -16,26 +17,34 @@ Sources: Kafka GroupMetadataManager (classic groups), which spreads this logic o
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 import msgspec
 
+from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
 from streamlog.core.group.group_records import (
     CommittedOffset,
+    encode_consumer_value,
     encode_group_key,
     encode_group_value,
+    encode_member_key,
     encode_offset_key,
+    encode_target_key,
 )
 from streamlog.core.group.group_state import VALID_PREVIOUS, GroupLimits, GroupState, Member, State
 from streamlog.core.machine import Decision, Key, Reply, TransactionEnded, Value, check_transition
 from streamlog.errors import (
     FencedInstanceIdError,
+    GroupMaxSizeReachedError,
     IllegalGenerationError,
     RebalanceInProgressError,
     StreamlogError,
     UnknownMemberIdError,
 )
 from streamlog.record import TopicPartition
+
+INITIAL_GROUP_EPOCH: Final = 1
+"""The epoch of a group of the consumer protocol before its first member joins."""
 
 
 class GroupChanged(msgspec.Struct, frozen=True, gc=False):
@@ -88,6 +97,7 @@ class GroupDraft(msgspec.Struct):
     producer: tuple[int, int] | None = None
     uses_reserve: bool = False
     is_group_record_due: bool = False
+    awaits_replication: bool = False
 
     def finish(self) -> Decision[GroupChange]:
         group, changes = self.group, self.changes
@@ -96,13 +106,33 @@ class GroupDraft(msgspec.Struct):
                 group.is_stored = self.uses_reserve = True
                 self.records.append((encode_group_key(self.group_id), encode_group_value(group.to_stored())))
             if group != self.base:
+                self._store_consumers()
                 group.version = self.base.version + 1
                 changes.append(GroupChanged(group))
         if self.producer is not None:
             changes.append(OffsetsHeld(self.producer[0], self.records))
         elif self.offsets:
             changes.append(OffsetsStored(self.offsets, self.counted_as))
-        return Decision(self.records, changes, self.replies, self.producer, self.uses_reserve)
+        return Decision(
+            self.records, changes, self.replies, self.producer, self.uses_reserve, self.awaits_replication
+        )
+
+    def _store_consumers(self) -> None:
+        base, group = self.base, self.group
+        if group.target is not None and not group.consumers:
+            group.target = TargetMetadata(group.generation)  # there is nothing to assign
+        if group.target != base.target:
+            self.records.append((encode_target_key(self.group_id), encode_consumer_value(group.target)))
+            self.uses_reserve = True
+        for member_id in base.consumers | group.consumers:
+            member = group.consumers.get(member_id)
+            if member != base.consumers.get(member_id):
+                self.records.append(
+                    (encode_member_key(self.group_id, member_id), encode_consumer_value(member))
+                )
+                self.uses_reserve = True
+        if group.target is not None:
+            group.derive_consumer_state()
 
     # -- effects -------------------------------------------------------------------------------------------
 
@@ -115,6 +145,7 @@ class GroupDraft(msgspec.Struct):
 
     def tombstone_group(self) -> None:
         """Write a tombstone for the group record, if one is stored."""
+        self.group.target = None
         if self.group.is_stored:
             self.records.append((encode_group_key(self.group_id), None))
             self.group.is_stored = False
@@ -129,6 +160,33 @@ class GroupDraft(msgspec.Struct):
         check_transition(VALID_PREVIOUS, self.group.state, state)
         self.group.state = state
         self.group.state_timestamp_ms = self.wall_ms
+
+    # -- the consumer protocol -----------------------------------------------------------------------------
+
+    def advance_epoch(self) -> None:
+        """Increase the group epoch, at most once per decision, so that a new target assignment is computed."""
+        if self.group.generation == self.base.generation:
+            self.group.generation = max(self.base.generation, INITIAL_GROUP_EPOCH) + 1
+            self.group.state_timestamp_ms = self.wall_ms
+            self.store_group()
+
+    def put_consumer(self, member: ConsumerMember) -> None:
+        """Add or replace a member, and start or cancel the timeout for releasing its revoked partitions."""
+        member_id, deadlines = member.member_id, self.group.revocation_deadlines
+        before = self.group.consumers.get(member_id, member)
+        self.group.consumers[member_id] = member
+        if member.revoking.keys().isdisjoint(before.revoking):  # the previous revocation is complete
+            deadlines.pop(member_id, None)
+        if member.revoking:
+            deadlines.setdefault(member_id, self.now_ms + member.rebalance_timeout_ms)
+
+    def extend_consumer_session(self, member_id: str) -> None:
+        """Start or extend a member's session. Extending it does not count as a change to the group."""
+        deadline_ms = self.now_ms + self.limits.consumer_session_timeout_ms
+        if member_id in self.group.sessions and self.group == self.base:
+            self.changes.append(SessionExtended(member_id, deadline_ms))
+        else:
+            self.group.sessions[member_id] = deadline_ms
 
     # -- members -------------------------------------------------------------------------------------------
 
@@ -175,6 +233,10 @@ class GroupDraft(msgspec.Struct):
     def remove(self, member_id: str) -> None:
         """Remove a member. Its parked requests fail with UnknownMemberIdError, so it can rejoin as new."""
         group = self.group
+        if group.consumers.pop(member_id, None) is not None:
+            del group.sessions[member_id]
+            group.revocation_deadlines.pop(member_id, None)
+            return
         member = group.members[member_id]
         error = UnknownMemberIdError(
             f"member {member_id} is no longer in group {self.group_id}", member_id=member_id
@@ -203,7 +265,8 @@ class GroupDraft(msgspec.Struct):
                 )
             if holder is None:
                 return self.unknown_member(member_id)
-        return None if member_id in group.members else self.unknown_member(member_id)
+        is_member = member_id in group.members or member_id in group.consumers
+        return None if is_member else self.unknown_member(member_id)
 
     def unknown_member(self, member_id: str) -> StreamlogError:
         return UnknownMemberIdError(f"group {self.group_id} has no member {member_id!r}", member_id=member_id)
@@ -214,6 +277,11 @@ class GroupDraft(msgspec.Struct):
             f"invalid generation {generation}: group {self.group_id} is in generation {actual}",
             generation=generation,
             current_generation=actual,
+        )
+
+    def group_is_full(self) -> StreamlogError:
+        return GroupMaxSizeReachedError(
+            f"group {self.group_id} has reached its maximum size of {self.limits.members_max}"
         )
 
     def rebalancing(self) -> StreamlogError:

@@ -6,8 +6,9 @@ broker is interrupted (Ctrl-C) while it handles a request, the request is resubm
 has no further effect. A response is one of the `...Reply` values below or a `StreamlogError`.
 
 Sources: JoinGroupRequest.json, SyncGroupRequest.json, HeartbeatRequest.json, LeaveGroupRequest.json,
-OffsetCommitRequest.json, OffsetDeleteRequest.json, DeleteGroupsRequest.json and their responses.
-Not implemented: the `reason` field (KIP-800), ConsumerGroupHeartbeat (KIP-848).
+OffsetCommitRequest.json, OffsetDeleteRequest.json, DeleteGroupsRequest.json,
+ConsumerGroupHeartbeatRequest.json and their responses.
+Not implemented: the `reason` field (KIP-800).
 """
 
 from __future__ import annotations
@@ -20,7 +21,14 @@ from streamlog.errors import StreamlogError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streamlog.core.cluster.cluster_image import TopicImage
+    from streamlog.core.group.consumer_members import PartitionId
     from streamlog.core.transaction.producer_state import ProducerState
+
+Owned: TypeAlias = frozenset[tuple[str, int]]
+"""The partitions that a member reports as its own, as (topic id, partition number) pairs."""
 
 # ----------------------------------------------------------------------------------------------------------
 # Requests
@@ -75,6 +83,34 @@ class Heartbeat(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     group_instance_id: str | None = None
 
 
+class ConsumerGroupHeartbeat(msgspec.Struct, frozen=True, kw_only=True):
+    """A request of the consumer protocol (KIP-848). Fields that are None have not changed since the last one."""
+
+    token: int
+    member_id: str
+    member_epoch: int
+    """The member's current epoch, or one of the epochs for joining and leaving in `consumer_members`."""
+    client_id: str = ""
+    client_host: str = ""
+    group_instance_id: str | None = None
+    rack: str | None = None
+    rebalance_timeout_ms: int | None = None
+    assignor: str | None = None
+    topic_names: tuple[str, ...] | None = None
+    pattern: str | None = None
+    matched_topics: tuple[str, ...] | None = None
+    """The sorted topics that currently match the member's pattern."""
+    owned: Owned | None = None
+    topics: Mapping[str, TopicImage] = {}
+    """The cluster's topics, which the host fills in."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the request repeats the member's whole state, as it does when joining or after an error."""
+        has_subscription = self.topic_names is not None or self.pattern is not None
+        return has_subscription and self.rebalance_timeout_ms is not None and self.owned is not None
+
+
 class LeavingMember(msgspec.Struct, frozen=True, gc=False):
     member_id: str = ""
     """Empty when an administrator removes a static member by its instance id alone."""
@@ -103,6 +139,8 @@ class OffsetCommit(msgspec.Struct, frozen=True, kw_only=True):
     """Topic ids by name. They are stored with the offsets so that a recreated topic does not inherit them."""
     reports_missing_group: bool = False
     """Whether a missing group gives GROUP_ID_NOT_FOUND instead of ILLEGAL_GENERATION (OffsetCommit v9+)."""
+    supports_member_epoch: bool = True
+    """Whether `generation` may be a member epoch of the consumer protocol (OffsetCommit v9+)."""
 
 
 class TxnOffsetCommit(OffsetCommit, frozen=True, kw_only=True):
@@ -163,17 +201,24 @@ class ExtendDeadlines(msgspec.Struct, frozen=True, gc=False):
     by_ms: int
 
 
+class ForceRebalance(msgspec.Struct, frozen=True, gc=False):
+    """An injected fault that starts a rebalance although the members and topics are unchanged."""
+
+
 Request: TypeAlias = (
     JoinGroup
     | SyncGroup
     | Heartbeat
+    | ConsumerGroupHeartbeat
     | LeaveGroup
     | OffsetCommit
     | TxnOffsetCommit
     | OffsetDelete
     | DeleteGroup
 )
-GroupEvent: TypeAlias = Request | ExpireOffsets | TopicsDeleted | StaleOffsets | ExtendDeadlines
+GroupEvent: TypeAlias = (
+    Request | ExpireOffsets | TopicsDeleted | StaleOffsets | ExtendDeadlines | ForceRebalance
+)
 
 
 # ----------------------------------------------------------------------------------------------------------
@@ -209,6 +254,13 @@ class SyncGroupReply(msgspec.Struct, frozen=True, gc=False):
 
 class HeartbeatReply(msgspec.Struct, frozen=True, gc=False):
     """A confirmation that the member is in the group and that its generation is current."""
+
+
+class ConsumerGroupHeartbeatReply(msgspec.Struct, frozen=True):
+    member_epoch: int
+    heartbeat_interval_ms: int = 0
+    assignment: tuple[PartitionId, ...] | None = None
+    """The partitions that the member may read, or None if they have not changed."""
 
 
 class LeaveGroupReply(msgspec.Struct, frozen=True):

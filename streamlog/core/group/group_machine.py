@@ -5,9 +5,9 @@
     log     ---> replay, finish_loading  +---> apply
 
 This module holds the state, dispatches events and applies decisions. The rules are in `group_membership`
-(join, sync, leave), `group_sessions` (heartbeats, session expiry), `group_rebalance` (join phase, timeouts)
-and `group_offsets` (commits, expiry, deletion). They operate on a `group_draft`, using the types in
-`group_state` and `group_events`. `group_records` defines the stored format.
+(join, sync, leave), `group_sessions` (heartbeats, session expiry), `group_rebalance` (join phase, timeouts),
+`consumer_heartbeats` (KIP-848) and `group_offsets` (commits, expiry, deletion). They operate on a
+`group_draft`, using the types in `group_state` and `group_events`. `group_records` defines the stored format.
 
 A JoinGroup or SyncGroup that cannot be answered yet is parked. A later decision answers it, using the token
 that identifies the request. `now_ms` is the monotonic time, used for deadlines. `wall_ms` is used for stored
@@ -21,7 +21,7 @@ Invariants (in addition to those of `GroupState.check`):
     transaction are *held*: they take effect only when the transaction commits.
 
 Sources: Kafka GroupCoordinatorShard, ClassicGroup, OffsetMetadataManager.
-Not implemented: KIP-848 and share groups. A machine does not delete itself: its host, the coordinator, drops
+Not implemented: share groups. A machine does not delete itself: its host, the coordinator, drops
 one that is Dead or `is_vacant`, and creates a new one on demand.
 """
 
@@ -33,7 +33,14 @@ from typing import Final
 import msgspec
 from typing_extensions import assert_never
 
-from streamlog.core.group import group_membership, group_offsets, group_rebalance, group_sessions
+from streamlog.core.group import (
+    consumer_heartbeats,
+    group_membership,
+    group_offsets,
+    group_rebalance,
+    group_sessions,
+)
+from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
 from streamlog.core.group.group_draft import (
     GroupChange,
     GroupChanged,
@@ -43,9 +50,11 @@ from streamlog.core.group.group_draft import (
     SessionExtended,
 )
 from streamlog.core.group.group_events import (
+    ConsumerGroupHeartbeat,
     DeleteGroup,
     ExpireOffsets,
     ExtendDeadlines,
+    ForceRebalance,
     GroupEvent,
     Heartbeat,
     JoinGroup,
@@ -60,7 +69,10 @@ from streamlog.core.group.group_events import (
 from streamlog.core.group.group_records import (
     CommittedOffset,
     GroupKey,
+    MemberKey,
     OffsetKey,
+    TargetKey,
+    decode_consumer_value,
     decode_group_value,
     decode_key,
     decode_offset_value,
@@ -69,7 +81,11 @@ from streamlog.core.group.group_records import (
 from streamlog.core.group.group_state import GroupLimits, GroupState, GroupView, Member, State, from_stored
 from streamlog.core.group.held_records import HeldRecords
 from streamlog.core.machine import Decision, Key, Machine, Value
-from streamlog.errors import CoordinatorNotAvailableError, GroupIdNotFoundError
+from streamlog.errors import (
+    CoordinatorNotAvailableError,
+    GroupIdNotFoundError,
+    InconsistentGroupProtocolError,
+)
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
 CHECKED_MEMBERS_MAX: Final = 50
@@ -201,6 +217,10 @@ class GroupMachine(Machine):
         match event:
             case OffsetCommit():
                 group_offsets.commit(draft, self._offsets, event)
+            case ConsumerGroupHeartbeat():
+                consumer_heartbeats.heartbeat(draft, event)
+            case Heartbeat() | JoinGroup() | SyncGroup() if self.group.consumers:
+                _reject_classic(draft, event)
             case Heartbeat():
                 group_sessions.heartbeat(draft, event)
             case JoinGroup():
@@ -221,6 +241,8 @@ class GroupMachine(Machine):
                 group_offsets.delete_stale_offsets(draft, self._offsets, event.partitions)
             case ExtendDeadlines():
                 group_sessions.extend_deadlines(draft, event.by_ms)
+            case ForceRebalance():
+                group_rebalance.force_rebalance(draft)
             case _:
                 assert_never(event)
         return draft.finish()
@@ -310,9 +332,9 @@ class GroupMachine(Machine):
         match decode_key(key):
             case OffsetKey():
                 self._store_offset(key, value)
-            case GroupKey(group_id):
+            case GroupKey(group_id) | TargetKey(group_id) | MemberKey(group_id) as decoded:
                 assert group_id == self.group_id, f"record of group {group_id} replayed to {self.group_id}"
-                group = GroupState() if value is None else from_stored(decode_group_value(value))
+                group = _replayed(self.group, decoded, value)
                 group.version = self.group.version + 1
                 self.group = self.shape = group
             case None:
@@ -360,8 +382,38 @@ class GroupMachine(Machine):
         self.group = self.shape = group
 
 
+def _replayed(before: GroupState, key: GroupKey | TargetKey | MemberKey, value: Value) -> GroupState:
+    """Return the state after a record. Each key sets its own fields, so the order of keys does not matter."""
+    if isinstance(key, GroupKey):
+        group = GroupState() if value is None else from_stored(decode_group_value(value))
+        group.target, group.consumers = before.target, before.consumers
+    else:
+        group = before.copy()
+        if isinstance(key, TargetKey):
+            group.target = None if value is None else decode_consumer_value(value, TargetMetadata)
+        elif value is None:
+            group.consumers.pop(key.member_id, None)
+        else:
+            group.consumers[key.member_id] = decode_consumer_value(value, ConsumerMember)
+    if not group.members:
+        group.derive_consumer_state()
+    return group
+
+
 def _is_stale(partition: TopicPartition, stored: CommittedOffset, topic_ids: Mapping[str, str]) -> bool:
     return bool(stored.topic_id) and topic_ids.get(partition[0], stored.topic_id) != stored.topic_id
+
+
+def _reject_classic(draft: GroupDraft, event: Heartbeat | JoinGroup | SyncGroup) -> None:
+    """Reject a request of the classic protocol while the group has members of the consumer protocol."""
+    error = draft.unknown_member(event.member_id)
+    if isinstance(event, JoinGroup):
+        error = InconsistentGroupProtocolError(
+            f"group {draft.group_id} has members with group.protocol=consumer, so a member that uses the "
+            "classic protocol cannot join; close them first, or use another group",
+            protocol_type=event.protocol_type,
+        )
+    draft.reply(event.token, error)
 
 
 def _reject(draft: GroupDraft, event: GroupEvent) -> None:
@@ -369,7 +421,7 @@ def _reject(draft: GroupDraft, event: GroupEvent) -> None:
     match event:
         case DeleteGroup() | OffsetDelete():
             draft.reply(event.token, GroupIdNotFoundError(f"group {draft.group_id!r} does not exist"))
-        case ExpireOffsets() | TopicsDeleted() | StaleOffsets() | ExtendDeadlines():
+        case ExpireOffsets() | TopicsDeleted() | StaleOffsets() | ExtendDeadlines() | ForceRebalance():
             pass
         case _:
             draft.reply(

@@ -13,7 +13,6 @@ and session expiry are in `group_sessions`.
 Sources: Kafka GroupMetadataManager.classicGroupJoin, classicGroupSync, classicGroupLeave; KIP-62 (rebalance
 timeout), KIP-134 (initial delay), KIP-345 (static members), KIP-389 (group.max.size), KIP-394
 (MEMBER_ID_REQUIRED), KIP-814 (static leader need not assign).
-Not implemented: conversion to and from KIP-848 groups.
 """
 
 from __future__ import annotations
@@ -43,7 +42,6 @@ from streamlog.core.group.group_state import (
 from streamlog.core.kafka_types import is_storable
 from streamlog.errors import (
     FencedInstanceIdError,
-    GroupMaxSizeReachedError,
     InconsistentGroupProtocolError,
     InvalidGroupIdError,
     InvalidRequestError,
@@ -93,12 +91,7 @@ def join(draft: GroupDraft, event: JoinGroup) -> None:
         if event.member_id in group.members:
             draft.remove(event.member_id)
             maybe_complete_join(draft)
-        draft.reply(
-            event.token,
-            GroupMaxSizeReachedError(
-                f"group {draft.group_id} has reached its maximum size of {limits.members_max}"
-            ),
-        )
+        draft.reply(event.token, draft.group_is_full())
     elif not group.supports_protocols(event.protocol_type, event.protocols):
         names = ", ".join(name for name, _ in event.protocols) or "none"
         error = InconsistentGroupProtocolError(
@@ -149,6 +142,7 @@ def _has_capacity(draft: GroupDraft, event: JoinGroup) -> bool:
 
 def _join_unknown(draft: GroupDraft, event: JoinGroup) -> None:
     """Handle a join without a member id, from a new member or a returning static member."""
+    draft.group.target = None  # an empty group of the consumer protocol becomes a classic group
     member_id = event.new_member_id or draft.new_member_id(event.group_instance_id or event.client_id)
     if event.group_instance_id is not None:
         if event.group_instance_id in draft.group.static_members:

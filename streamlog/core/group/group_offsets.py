@@ -18,6 +18,7 @@ import struct
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
+from streamlog.core.group.consumer_members import ConsumerMember
 from streamlog.core.group.group_draft import GroupDraft
 from streamlog.core.group.group_events import (
     DeleteGroup,
@@ -36,7 +37,7 @@ from streamlog.core.group.group_records import (
     encode_offset_key,
     encode_offset_value,
 )
-from streamlog.core.group.group_state import State
+from streamlog.core.group.group_state import GroupState, State
 from streamlog.core.group.held_records import HeldRecords
 from streamlog.errors import (
     GroupIdNotFoundError,
@@ -46,7 +47,10 @@ from streamlog.errors import (
     NonEmptyGroupError,
     OffsetMetadataTooLargeError,
     RebalanceInProgressError,
+    StaleMemberEpochError,
     StreamlogError,
+    UnknownMemberIdError,
+    UnsupportedVersionError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
@@ -106,6 +110,8 @@ def _validate_commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -
             return None
         # Only members may commit for a group that has members.
         return draft.unknown_member(event.member_id)
+    if group.target is not None:
+        return _validate_consumer_commit(draft, event)
     error = draft.validate_member(event.member_id, event.group_instance_id)
     if error is not None:
         return error
@@ -120,6 +126,39 @@ def _validate_commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -
         # The member has the new generation but no assignment yet, so its offsets are from the old assignment.
         return RebalanceInProgressError(f"group {draft.group_id} is waiting for its assignment")
     return None
+
+
+def _validate_consumer_commit(draft: GroupDraft, event: OffsetCommit) -> StreamlogError | None:
+    """Accept the member's epoch, or an older one if it has held the partitions since then (KIP-1251)."""
+    member, epoch = draft.group.consumers.get(event.member_id), event.generation
+    if member is None:
+        return draft.unknown_member(event.member_id)
+    if not event.supports_member_epoch:
+        return UnsupportedVersionError(
+            "members of the consumer protocol need OffsetCommit version 9 or later"
+        )
+    if epoch == member.epoch:
+        return None
+    held = {(topic, number) for (topic, number, _), since in member.held.items() if since <= epoch}
+    if epoch < member.epoch and held.issuperset(event.offsets):
+        return None
+    error = _stale_epoch(member, epoch)
+    return IllegalGenerationError(str(error), generation=epoch) if type(event) is TxnOffsetCommit else error
+
+
+def check_fetch(group: GroupState, member_id: str | None, epoch: int) -> None:
+    """Raise an error if a member of the consumer protocol fetches offsets with an outdated id or epoch."""
+    if group.target is None or (member_id is None and epoch < 0):
+        return
+    member = group.consumers.get(member_id or "")
+    if member is None:
+        raise UnknownMemberIdError(f"the group has no member {member_id!r}", member_id=member_id)
+    if epoch != member.epoch:
+        raise _stale_epoch(member, epoch)
+
+
+def _stale_epoch(member: ConsumerMember, epoch: int) -> StreamlogError:
+    return StaleMemberEpochError(f"member {member.member_id} has epoch {member.epoch}, not {epoch}")
 
 
 def delete_offsets(draft: GroupDraft, offsets: Offsets, event: OffsetDelete) -> None:

@@ -32,10 +32,24 @@ from streamlog.errors import RebalanceInProgressError
 
 def rebalance_or_complete(draft: GroupDraft) -> None:
     """Start a rebalance after a membership change, or try to complete the join phase in progress."""
-    if draft.group.state in VALID_PREVIOUS[State.PREPARING_REBALANCE]:
+    if draft.group.target is not None:
+        draft.advance_epoch()  # the consumer protocol has no join phase
+    elif draft.group.state in VALID_PREVIOUS[State.PREPARING_REBALANCE]:
         _prepare_rebalance(draft)
     else:
         maybe_complete_join(draft)
+
+
+def force_rebalance(draft: GroupDraft) -> None:
+    """Start a rebalance of a group that has members. Kafka has no equivalent.
+
+    Members of the consumer protocol would not notice an unchanged assignment, so they must revoke it first.
+    """
+    if draft.group.state is State.EMPTY:
+        return
+    for member in list(draft.group.consumers.values()):
+        draft.put_consumer(msgspec.structs.replace(member, must_revoke_all=True))
+    rebalance_or_complete(draft)
 
 
 def maybe_complete_join(draft: GroupDraft) -> bool:
@@ -170,6 +184,11 @@ def finish_loading(draft: GroupDraft, incarnation: str, survives: Callable[[Memb
     has no equivalent. In a shared directory, `survives` identifies the members that outlive an owner.
     """
     group = draft.group
+    if group.members:  # a release without the consumer protocol ignores its records, and may have left some
+        group.target, group.consumers = None, {}
+    for consumer in list(group.consumers.values()):
+        draft.put_consumer(consumer)
+        draft.extend_consumer_session(consumer.member_id)
     gone = [
         member.member_id
         for member in group.members.values()

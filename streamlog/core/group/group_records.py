@@ -1,4 +1,4 @@
-"""The record formats of `__consumer_offsets`. They are the same as Kafka's, so Kafka's tools can read them.
+"""The record formats of `__consumer_offsets`. Offsets and classic groups are stored exactly as in Kafka.
 
     key                                       value (None = tombstone)
 
@@ -23,6 +23,12 @@
               | string client_host | int32 rebalance_timeout_ms (from v1) | int32 session_timeout_ms
               | bytes subscription | bytes assignment
 
+A group of the consumer protocol (KIP-848) has a GroupMetadataValue without members, whose generation is the
+group epoch, and two kinds of record that Kafka does not have. Their values are in MessagePack.
+
+    int16 1000 | string group                      `TargetMetadata`
+    int16 1001 | string group | string member_id   `ConsumerMember`
+
 An in-process member records the cluster's incarnation, an id generated each time the cluster is opened. Kafka
 has no field for it, so it is stored in `client_host` as `streamlog/<incarnation>`. For remote members that
 field holds an address that starts with "/", so the two cannot be confused, and
@@ -32,24 +38,29 @@ As in Kafka, only a member's metadata for the selected protocol is stored. After
 only that protocol.
 
 Sources: OffsetCommitKey.json, OffsetCommitValue.json, GroupMetadataKey.json, GroupMetadataValue.json.
-Not implemented: GroupMetadataValue v4 (flexible), and the records of KIP-848 and share groups. For key
-versions 3 and above, `decode_key` returns None and the caller skips the record.
+Not implemented: GroupMetadataValue v4 (flexible), and Kafka's records with key versions 3 and above. For an
+unknown key version, `decode_key` returns None and the caller skips the record.
 """
 
 from __future__ import annotations
 
 import struct
 from functools import lru_cache
-from typing import Final
+from typing import Final, TypeVar
 
 import msgspec
 
+from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
 from streamlog.core.kafka_types import TypesReader, TypesWriter
 from streamlog.errors import CorruptRecordError
 from streamlog.record import TopicPartition
 
+ValueT = TypeVar("ValueT", ConsumerMember, TargetMetadata)
+
 OFFSET_COMMIT_KEY_VERSION: Final = 1
 GROUP_METADATA_KEY_VERSION: Final = 2
+TARGET_KEY_VERSION: Final = 1000
+MEMBER_KEY_VERSION: Final = 1001
 OFFSET_COMMIT_VALUE_VERSION: Final = 3
 FLEXIBLE_OFFSET_VALUE_VERSION: Final = 4
 GROUP_METADATA_VALUE_VERSION: Final = 3
@@ -78,6 +89,15 @@ class OffsetKey(msgspec.Struct, frozen=True, gc=False):
 
 class GroupKey(msgspec.Struct, frozen=True, gc=False):
     group_id: str
+
+
+class TargetKey(msgspec.Struct, frozen=True, gc=False):
+    group_id: str
+
+
+class MemberKey(msgspec.Struct, frozen=True, gc=False):
+    group_id: str
+    member_id: str
 
 
 class CommittedOffset(msgspec.Struct, frozen=True, gc=False):
@@ -137,17 +157,35 @@ def encode_offset_key(group_id: str, partition: TopicPartition) -> bytes:
 
 
 def encode_group_key(group_id: str) -> bytes:
+    return _encode_key(GROUP_METADATA_KEY_VERSION, group_id)
+
+
+def encode_target_key(group_id: str) -> bytes:
+    return _encode_key(TARGET_KEY_VERSION, group_id)
+
+
+def encode_member_key(group_id: str, member_id: str) -> bytes:
+    return _encode_key(MEMBER_KEY_VERSION, group_id, member_id)
+
+
+def _encode_key(version: int, *names: str) -> bytes:
     writer = TypesWriter()
-    writer.int16(GROUP_METADATA_KEY_VERSION)
-    writer.string(group_id)
+    writer.int16(version)
+    for name in names:
+        writer.string(name)
     return writer.finish()
 
 
 @lru_cache(KEY_CACHE_SIZE)
-def decode_key(key: bytes) -> OffsetKey | GroupKey | None:
+def decode_key(key: bytes) -> OffsetKey | GroupKey | TargetKey | MemberKey | None:
     """Decode a record key, or return None for an unknown type. Raises CorruptRecordError if invalid."""
     try:
         version, group_bytes = _TWO_INT16.unpack_from(key)
+        if version == TARGET_KEY_VERSION:
+            return TargetKey(TypesReader(key[2:]).string())
+        if version == MEMBER_KEY_VERSION:
+            reader = TypesReader(key[2:])
+            return MemberKey(reader.string(), reader.string())
         if not 0 <= version <= GROUP_METADATA_KEY_VERSION:
             return None
         topic_at = 4 + group_bytes
@@ -270,6 +308,17 @@ def _decode_older_offset_value(value: bytes) -> CommittedOffset:
     reader = TypesReader(value)
     _known_version(reader, OFFSET_COMMIT_VALUE_VERSION)
     return CommittedOffset(reader.int64(), -1, reader.string(), reader.int64())
+
+
+def encode_consumer_value(value: ConsumerMember | TargetMetadata | None) -> bytes | None:
+    return None if value is None else msgspec.msgpack.encode(value)
+
+
+def decode_consumer_value(value: bytes, kind: type[ValueT]) -> ValueT:
+    try:
+        return msgspec.msgpack.decode(value, type=kind)
+    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        raise CorruptRecordError(f"cannot decode {kind.__name__}: {error}", value=value) from error
 
 
 def encode_group_value(group: StoredGroup) -> bytes:

@@ -35,9 +35,10 @@ def heartbeat(draft: GroupDraft, event: Heartbeat) -> None:
 
 
 def expire_sessions(draft: GroupDraft) -> bool:
-    """Remove the members whose sessions have expired, and return whether there were any."""
+    """Remove the members whose sessions or revocations have timed out, and return whether there were any."""
     now_ms = draft.now_ms
-    late = [member_id for member_id, deadline_ms in draft.group.sessions.items() if deadline_ms <= now_ms]
+    deadlines = [*draft.group.sessions.items(), *draft.group.revocation_deadlines.items()]
+    late = dict.fromkeys(member_id for member_id, deadline_ms in deadlines if deadline_ms <= now_ms)
     for member_id in late:
         draft.remove(member_id)
     return bool(late)
@@ -47,6 +48,9 @@ def extend_deadlines(draft: GroupDraft, by_ms: int) -> None:
     """Extend all deadlines after a coordinator pause, so that no member expires. Kafka does not do this."""
     group = draft.group
     group.sessions = {member_id: deadline_ms + by_ms for member_id, deadline_ms in group.sessions.items()}
+    group.revocation_deadlines = {
+        member_id: deadline_ms + by_ms for member_id, deadline_ms in group.revocation_deadlines.items()
+    }
     group.pending = {
         member_id: msgspec.structs.replace(pending, deadline_ms=pending.deadline_ms + by_ms)
         for member_id, pending in group.pending.items()

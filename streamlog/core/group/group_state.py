@@ -8,6 +8,9 @@
       v                        +---------------- join, leave, expiry -------------+
     Dead   (deleted, or its last offset expired)
 
+The diagram shows the classic protocol. A group of the consumer protocol (KIP-848) has a `target`, and
+`consumers` instead of `members`. Its state follows from them (`GroupState.derive_consumer_state`).
+
 A `GroupState` is never modified once a `Decision`, a view or the group's state machine holds it. Event
 handlers modify a `copy()`. Members are frozen and replaced as a whole, so a copy duplicates only the dicts:
 2 us for 100 members. A request is *parked* while its response is delayed, as in Kafka's purgatory. A *token*
@@ -26,10 +29,11 @@ Invariants (checked by `GroupState.check` whenever a change is applied, under __
  8. A pending id (issued with MEMBER_ID_REQUIRED and not yet used) is not a member. `awaited_syncs` and
     `late_syncs` contain only members, and `late_syncs` is empty outside PreparingRebalance.
  9. The generation never decreases. The state machine checks this, because it sees the old and the new state.
+10. For the consumer protocol, instead of 1 to 8: there are no classic members, every member has a session,
+    and exactly those that are revoking partitions have a revocation deadline.
 
 Sources: Kafka ClassicGroup, ClassicGroupState, ClassicGroupMember; KIP-62 (rebalance timeout), KIP-345
 (static members).
-Not implemented: states of KIP-848 groups; conversion between classic and consumer groups.
 """
 
 from __future__ import annotations
@@ -39,7 +43,15 @@ from typing import Final
 
 import msgspec
 
-from streamlog.core.group.consumer_protocol import decode_assignment, subscribed_topics
+from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
+from streamlog.core.group.consumer_protocol import (
+    Assignment,
+    Subscription,
+    decode_assignment,
+    encode_assignment,
+    encode_subscription,
+    subscribed_topics,
+)
 from streamlog.core.group.group_records import NO_TIMESTAMP, StoredGroup, StoredMember, incarnation_of
 from streamlog.errors import CorruptRecordError
 from streamlog.record import TopicPartition
@@ -89,6 +101,18 @@ class State(Enum):
     action:      delete => GROUP_ID_NOT_FOUND; any other request => COORDINATOR_NOT_AVAILABLE
     transition:  none
     """
+    ASSIGNING = "Assigning"
+    """Consumer protocol only. The group epoch has increased, and the target assignment is out of date.
+
+    action:      heartbeat => a new target assignment
+    transition:  heartbeat => RECONCILING or STABLE; no members left => EMPTY
+    """
+    RECONCILING = "Reconciling"
+    """Consumer protocol only. Some members do not have their target assignment yet.
+
+    action:      heartbeat => partitions are revoked, or assigned if no other member holds them
+    transition:  all members have their targets => STABLE; a member leaves or expires => ASSIGNING or EMPTY
+    """
 
 
 VALID_PREVIOUS: Final[dict[State, frozenset[State]]] = {
@@ -97,7 +121,10 @@ VALID_PREVIOUS: Final[dict[State, frozenset[State]]] = {
     State.COMPLETING_REBALANCE: frozenset({State.PREPARING_REBALANCE}),
     State.STABLE: frozenset({State.COMPLETING_REBALANCE}),
     State.DEAD: frozenset({State.EMPTY}),  # in Kafka, a group in any state can become Dead
+    State.ASSIGNING: frozenset(),
+    State.RECONCILING: frozenset(),
 }
+"""The transitions of the classic protocol."""
 
 
 class GroupLimits(msgspec.Struct, frozen=True, gc=False):
@@ -110,6 +137,8 @@ class GroupLimits(msgspec.Struct, frozen=True, gc=False):
     """The time an empty group waits for more members before its first generation. Kafka uses 3,000."""
     offsets_retention_ms: int = 10_080 * 60_000
     offset_metadata_characters_max: int = 4_096
+    consumer_session_timeout_ms: int = 45_000
+    consumer_heartbeat_interval_ms: int = 500
 
 
 class Member(msgspec.Struct, frozen=True, gc=False):
@@ -167,6 +196,7 @@ class GroupState(msgspec.Struct):
     """The number of state changes applied. Version N can only replace version N - 1."""
     state: State = State.EMPTY
     generation: int = 0
+    """The generation, or the group epoch of the consumer protocol. It continues when the protocol changes."""
     protocol_type: str | None = None
     """None if the group has never had members and is used only for commits."""
     protocol: str | None = None
@@ -194,6 +224,12 @@ class GroupState(msgspec.Struct):
     """The wall-clock time of the last state transition, used for offset expiry."""
     is_stored: bool = False
     """Whether the log has a group record, so that deleting the group requires a tombstone."""
+    target: TargetMetadata | None = None
+    """None unless the group uses the consumer protocol."""
+    consumers: dict[str, ConsumerMember] = {}
+    """The members that use the consumer protocol, by id."""
+    revocation_deadlines: dict[str, int] = {}
+    """Member id -> the time at which the member is removed unless it has released its revoked partitions."""
 
     def copy(self) -> GroupState:
         """Return a modifiable copy. The members are frozen, so they are shared."""
@@ -205,7 +241,22 @@ class GroupState(msgspec.Struct):
             sessions=self.sessions.copy(),
             awaited_syncs=self.awaited_syncs.copy(),
             late_syncs=self.late_syncs.copy(),
+            consumers=self.consumers.copy(),
+            revocation_deadlines=self.revocation_deadlines.copy(),
         )
+
+    def derive_consumer_state(self) -> None:
+        """Recompute `state` and `static_members` after a change to a group of the consumer protocol."""
+        members = self.consumers.values()
+        self.static_members = {m.group_instance_id: m.member_id for m in members if m.group_instance_id}
+        if not members:
+            self.state = State.EMPTY
+        elif self.target is None or self.target.epoch < self.generation:
+            self.state = State.ASSIGNING
+        elif all(member.is_reconciled(self.generation) for member in members):
+            self.state = State.STABLE
+        else:
+            self.state = State.RECONCILING
 
     # -- queries -------------------------------------------------------------------------------------------
 
@@ -223,6 +274,7 @@ class GroupState(msgspec.Struct):
 
     def next_deadline_ms(self) -> int | None:
         deadlines = [*self.sessions.values(), *[pending.deadline_ms for pending in self.pending.values()]]
+        deadlines += self.revocation_deadlines.values()
         if self.rebalance_deadline_ms is not None:
             deadlines.append(self.rebalance_deadline_ms)
         if self.sync_deadline_ms is not None:
@@ -265,7 +317,7 @@ class GroupState(msgspec.Struct):
         """Return the topics that the members subscribe to, or None if the protocol does not reveal them."""
         if self.protocol_type != "consumer":
             return None
-        topics: set[str] = set()
+        topics = {topic for consumer in self.consumers.values() for topic in consumer.topics}
         for member in self.members.values():
             protocols = member.protocols
             if self.protocol is not None:
@@ -302,6 +354,15 @@ class GroupState(msgspec.Struct):
 
     def check(self) -> None:
         """Assert the module's invariants."""
+        if self.target is None:
+            self._check_classic()
+            return
+        assert not (self.members or self.pending), f"10: classic members {[*self.members, *self.pending]}"
+        assert self.sessions.keys() == self.consumers.keys(), f"10: sessions {list(self.sessions)}"
+        revoking = {member_id for member_id, member in self.consumers.items() if member.revoking}
+        assert self.revocation_deadlines.keys() == revoking, f"10: deadlines {self.revocation_deadlines}"
+
+    def _check_classic(self) -> None:
         state, members = self.state, self.members
         if state in (State.EMPTY, State.DEAD):  # 1
             assert not members, f"1: {state.value} with members {list(members)}"
@@ -394,6 +455,22 @@ class MemberView(msgspec.Struct, frozen=True, gc=False):
     metadata: bytes
     """The subscription for the selected protocol."""
     assignment: bytes
+    pattern: str = ""
+    """The regular expression that a member of the consumer protocol subscribes to."""
+
+    @classmethod
+    def of_consumer(cls, member: ConsumerMember) -> MemberView:
+        """Describe a member of the consumer protocol in the classic encoding, which all readers decode."""
+        partitions = tuple(TopicPartition(topic, number) for topic, number, _ in sorted(member.held))
+        return cls(
+            member.member_id,
+            member.group_instance_id,
+            member.client_id,
+            member.client_host,
+            encode_subscription(Subscription(member.topics)),
+            encode_assignment(Assignment(partitions)),
+            member.pattern,
+        )
 
 
 class GroupView(msgspec.Struct, frozen=True, gc=False):
@@ -406,6 +483,8 @@ class GroupView(msgspec.Struct, frozen=True, gc=False):
     protocol: str | None
     leader: str | None
     members: tuple[MemberView, ...]
+    group_type: str = "classic"
+    """The group protocol: "classic" or "consumer"."""
 
     def holder_of(self, group_instance_id: str) -> str | None:
         """Return the member id of a static member, or None if there is no such member."""
@@ -439,5 +518,6 @@ class GroupView(msgspec.Struct, frozen=True, gc=False):
             group.protocol_type,
             group.protocol,
             group.leader,
-            members,
+            members + tuple(MemberView.of_consumer(member) for _, member in sorted(group.consumers.items())),
+            "classic" if group.target is None else "consumer",
         )

@@ -365,6 +365,36 @@ def _no_offsets(topics: Iterable[Message], kind: ResourceType) -> list[Message]:
     ]
 
 
+def subscribed_topics(access: Access) -> Message | None:
+    """Authorize the topics that a ConsumerGroupHeartbeat names. Its handler filters those of a pattern."""
+    names = access.message["subscribed_topic_names"] or ()
+    return None if all(access.may(DESCRIBE, TOPIC, name) for name in names) else {"error_code": CODES[TOPIC]}
+
+
+def describe_consumer_groups(access: Access) -> Message | None:
+    """Authorize ConsumerGroupDescribe, which needs DESCRIBE on each group and on all its assigned topics."""
+    denied = ListRule(DESCRIBE, GROUP, "group_ids", "groups.group_id")(access)
+    add_denied = access.exchange.amend or (lambda _: None)
+
+    def is_visible(group: Message) -> bool:
+        return all(
+            access.may(DESCRIBE, TOPIC, topic["topic_name"])
+            for member in group.get("members", ())
+            for field in ("assignment", "target_assignment")
+            for topic in member[field]["topic_partitions"]
+        )
+
+    def amend(response: Message) -> None:
+        response["groups"] = [
+            group if is_visible(group) else {"group_id": group["group_id"], "error_code": CODES[TOPIC]}
+            for group in response["groups"]
+        ]
+        add_denied(response)
+
+    access.exchange.amend = amend
+    return denied
+
+
 def find_coordinator(access: Access) -> Message | None:
     """Authorize FindCoordinator, which needs DESCRIBE on the group or transactional ID."""
     kind = TRANSACTION if access.message["key_type"] == 1 else GROUP
@@ -504,7 +534,7 @@ RULES: Final[dict[int, Rule]] = {
     8: in_sequence(all_or(COMMIT, READ, GROUP, "group_id"), COMMIT),
     9: offset_fetch,
     10: find_coordinator,
-    **dict.fromkeys((11, 12, 13, 14, 68, 76), single_resource(READ, GROUP, "group_id")),
+    **dict.fromkeys((11, 12, 13, 14, 76), single_resource(READ, GROUP, "group_id")),
     15: ListRule(DESCRIBE, GROUP, "groups", "groups.group_id"),
     16: filter_listing("groups.group_id", GROUP),
     **dict.fromkeys((17, 18, 36, 60, 71, 72), allow_all),
@@ -548,7 +578,8 @@ RULES: Final[dict[int, Rule]] = {
     64: single_resource(ALTER, CLUSTER, extra_fields={"error_message": None}),
     65: describe_transactions,
     66: filter_listing(_STATES, TRANSACTION),
-    69: ListRule(DESCRIBE, GROUP, "group_ids", "groups.group_id"),
+    68: in_sequence(single_resource(READ, GROUP, "group_id"), subscribed_topics),
+    69: describe_consumer_groups,
     74: single_resource(Operation.DESCRIBE_CONFIGS, CLUSTER),
     75: topic_partitions,
 }

@@ -23,12 +23,15 @@ OPERATIONS: Final = {
 """All operations of each resource type. Without authentication, every client may perform them."""
 
 
+def is_authorized(exchange: Exchange, operation: Operation, kind: ResourceType, name: str) -> bool:
+    """Return whether the client may perform an operation on a resource."""
+    authorizer, client = exchange.listener.security.authorizer, exchange.connection
+    return authorizer is None or authorizer.allows(client.principal, client.host, operation, kind, name)
+
+
 def authorized_operations(exchange: Exchange, kind: ResourceType, name: str = CLUSTER_NAME) -> int:
     """Return the client's permitted operations as a bit field, or 0 for a cluster it may not describe."""
-    authorizer, client = exchange.listener.security.authorizer, exchange.connection
     found = sum(
-        1 << operation
-        for operation in OPERATIONS[kind]
-        if authorizer is None or authorizer.allows(client.principal, client.host, operation, kind, name)
+        1 << operation for operation in OPERATIONS[kind] if is_authorized(exchange, operation, kind, name)
     )
     return 0 if kind is ResourceType.CLUSTER and not found & 1 << DESCRIBE else found

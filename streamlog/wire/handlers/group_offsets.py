@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from streamlog.broker.requests.coordinator_api import OffsetCommit, OffsetCommitReply
+from streamlog.broker.requests.coordinator_api import OffsetCommit, OffsetCommitReply, check_fetch
 from streamlog.errors import StreamlogError, UnknownTopicIdError, UnstableOffsetCommitError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.wire.handlers.exchange import Exchange
@@ -24,7 +24,7 @@ def offset_commit(exchange: Exchange) -> None:
     Members of the current generation may commit. While the group has no members, any client may.
 
     Versions: v5 removes the retention time, v6 adds leader epochs, v7 adds static members, v8 is flexible, v9
-    returns GROUP_ID_NOT_FOUND for a missing group, and v10 uses topic IDs.
+    adds member epochs (KIP-848) and returns GROUP_ID_NOT_FOUND for a missing group. v10 uses topic IDs.
     """
     request = exchange.message
     exchange.listener.topic_ids.name(request["topics"])
@@ -36,6 +36,7 @@ def offset_commit(exchange: Exchange) -> None:
         generation=request["generation_id_or_member_epoch"],
         group_instance_id=request["group_instance_id"],
         reports_missing_group=exchange.version >= 9,
+        supports_member_epoch=exchange.version >= 9,
     )
 
     def done(reply: OffsetCommitReply) -> Message:
@@ -95,15 +96,13 @@ def offset_fetch(exchange: Exchange) -> Message:
 
     Versions: v2 can request all partitions, v5 adds leader epochs, and v6 is flexible. v7 adds
     `require_stable`, which returns UNSTABLE_OFFSET_COMMIT while a transactional commit is pending (KIP-447).
-    v8 takes several groups, v9 adds member epochs (ignored), and v10 uses topic IDs.
+    v8 takes several groups, v9 adds member epochs (KIP-848), and v10 uses topic IDs.
     """
     request = exchange.message
     exchange.cluster.ensure_offsets_topic()
     if exchange.version >= 8:
-        return {
-            "groups": [_group(exchange, group["group_id"], group["topics"]) for group in request["groups"]]
-        }
-    found = _group(exchange, request["group_id"], request["topics"])
+        return {"groups": [_group(exchange, group) for group in request["groups"]]}
+    found = _group(exchange, request)
     del found["group_id"]
     if found["error_code"] and exchange.version == 1:  # v1 only has per-partition error codes
         found["topics"] = [
@@ -124,12 +123,15 @@ def offset_fetch(exchange: Exchange) -> Message:
     return found
 
 
-def _group(exchange: Exchange, group_id: str, topics: list[Message] | None) -> Message:
+def _group(exchange: Exchange, request: Message) -> Message:
+    group_id, topics = request["group_id"], request["topics"]
     topic_ids = exchange.listener.topic_ids
     coordinator = exchange.broker.coordinators.groups
     try:
         found = coordinator.committed(group_id, None)
         group = coordinator.group(group_id)
+        if group is not None and exchange.version >= 9:
+            check_fetch(group.machine.group, request["member_id"], request["member_epoch"])
     except StreamlogError as error:
         return {"group_id": group_id, "topics": [], "error_code": error.code}
     if topics is None:

@@ -24,8 +24,7 @@ def list_groups(exchange: Exchange) -> Message:
 
     Lists only the groups that this broker coordinates. Clients query every broker.
 
-    Versions: v3 is flexible, v4 adds states and a state filter (KIP-518), and v5 adds group types (always
-    "classic").
+    Versions: v3 is flexible, v4 adds states and a state filter (KIP-518), and v5 adds group types.
     """
     request = exchange.message
     states = {state.lower() for state in request["states_filter"]}
@@ -42,7 +41,7 @@ def list_groups(exchange: Exchange) -> Message:
             "group_id": group.group_id,
             "protocol_type": group.view.protocol_type or "",
             "group_state": group.view.state.value,
-            "group_type": "classic",
+            "group_type": group.view.group_type,
         }
         for group in groups
     ]
@@ -50,7 +49,8 @@ def list_groups(exchange: Exchange) -> Message:
         "groups": [
             group
             for group in found
-            if (not states or group["group_state"].lower() in states) and (not types or "classic" in types)
+            if (not states or group["group_state"].lower() in states)
+            and (not types or group["group_type"] in types)
         ]
     }
 
@@ -59,6 +59,7 @@ def describe_groups(exchange: Exchange) -> Message:
     """Handle DescribeGroups v0-6.
 
     Returns each group's state, members and assignments. A group that does not exist has the state "Dead".
+    So does a group of the consumer protocol, which needs ConsumerGroupDescribe.
 
     Versions: v3 adds authorized operations (KIP-430), v4 adds instance IDs, v5 is flexible, and v6 returns an
     error for a missing group (KIP-1043).
@@ -88,10 +89,11 @@ def _described(exchange: Exchange, group_id: str) -> Message:
             "group_state": "",
             "authorized_operations": OPERATIONS_OMITTED,
         }
-    if group is None or group.machine.is_vacant:
+    if group is None or group.machine.is_vacant or group.view.group_type != "classic":
         if exchange.version < 6:
             return described
-        missing = GroupIdNotFoundError(f"group {group_id!r} does not exist", group_id=group_id)
+        problem = "does not exist" if group is None or group.machine.is_vacant else "is not a classic group"
+        missing = GroupIdNotFoundError(f"group {group_id!r} {problem}", group_id=group_id)
         return {**described, "error_code": missing.code, "error_message": str(missing)}
     view = group.view
     return {

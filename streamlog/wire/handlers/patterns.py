@@ -13,10 +13,15 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, Final
+from functools import lru_cache
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import InvalidRegularExpressionError
 
+if TYPE_CHECKING:
+    from streamlog.cluster.cluster import BrokerCluster
+
+CACHED_SUBSCRIPTIONS_MAX: Final = 64
 STEPS_MAX: Final = 1_000
 DEPTH_MAX: Final = 50
 COUNT: Final = re.compile(r"\{(\d{1,4})(,?)(\d{0,4})\}")
@@ -30,6 +35,20 @@ BEGIN: Final = "start of input"
 END: Final = "end of input"
 Build = Callable[[int], int]
 """A function that builds a subexpression's states, given the state after it, and returns the entry state."""
+
+
+def matching_topics(pattern: str, cluster: BrokerCluster) -> tuple[str, ...]:
+    """Return the sorted topics that a subscription pattern matches. Raises InvalidRegularExpressionError."""
+    if not pattern:
+        return ()
+    return _matching(
+        pattern, tuple(name for name, image in cluster.topics.copy().items() if not image.is_hidden)
+    )
+
+
+@lru_cache(CACHED_SUBSCRIPTIONS_MAX)
+def _matching(pattern: str, names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(sorted(filter(Pattern(pattern).matches, names)))
 
 
 class Pattern:

@@ -49,6 +49,8 @@ def test_every_state_is_in_the_transition_table_and_dead_is_final() -> None:
         "CompletingRebalance",
         "Stable",
         "Dead",
+        "Assigning",
+        "Reconciling",
     ]
     assert not any(State.DEAD in previous for previous in VALID_PREVIOUS.values()), "Dead is the end"
 

@@ -56,16 +56,6 @@ def first_error(consumer: Any) -> Any:
     return None
 
 
-def test_librdkafka_reports_that_the_new_consumer_protocol_is_unsupported(address: str) -> None:
-    confluent_kafka = pytest.importorskip("confluent_kafka")
-    if confluent_kafka.libversion()[1] < 0x020C0000:
-        pytest.skip("before 2.12 librdkafka has no such groups, but in a preview")
-    options = {"bootstrap.servers": address, "group.id": "billing", "group.protocol": "consumer"}
-    consumer = confluent_kafka.Consumer(options)
-    error = first_error(consumer)
-    assert "version not supported" in error.str()
-
-
 def test_librdkafka_reports_that_share_groups_are_unsupported(address: str) -> None:
     confluent_kafka = pytest.importorskip("confluent_kafka")
     if not hasattr(confluent_kafka, "ShareConsumer"):

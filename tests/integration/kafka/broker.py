@@ -22,6 +22,10 @@ START_SECONDS = 120
 FETCH_SECONDS = 600
 LOOK_SECONDS = 0.05
 LIGHT = {
+    "group.consumer.assignment.interval.ms": 0,  # assign in the heartbeat that changes the group epoch
+    "group.consumer.assignor.offload.enable": "false",
+    "group.consumer.heartbeat.interval.ms": 500,
+    "group.consumer.min.heartbeat.interval.ms": 500,
     "group.initial.rebalance.delay.ms": 0,
     "log.initial.task.delay.ms": 0,  # with the default 30 s, retention would make tests flaky
     "log.retention.check.interval.ms": 100,

@@ -391,25 +391,3 @@ def test_listener_and_kafka_send_the_same_responses(
         with WireClient(address, timeout=60) as client:
             answers.append(EXCHANGES[tested](client, name))
     assert answers[0] == answers[1]
-
-
-def test_only_kafka_supports_the_new_consumer_group_protocol(ours: str, kafka: list[str], name: str) -> None:
-    """KIP-848 is listed as not implemented in docs/differences-from-kafka.md."""
-
-    def error_codes(address: str) -> tuple[int, int]:
-        with WireClient(address, timeout=60) as client:
-
-            def heartbeat(**fields: Any) -> int:
-                code: int = client.call(
-                    "ConsumerGroupHeartbeat", 0, group_id=name, rebalance_timeout_ms=1_000, **fields
-                )["error_code"]
-                return code
-
-            while client.call("FindCoordinator", 3, key=name, key_type=0)["error_code"]:
-                pass  # the first request creates the offsets topic
-            while (joined := heartbeat(subscribed_topic_names=[name], topic_partitions=[])) in (14, 16):
-                pass  # the coordinator is still loading
-            return joined, heartbeat()  # the second request is invalid: it has no subscription
-
-    assert error_codes(ours) == (35, 35)  # UNSUPPORTED_VERSION
-    assert error_codes(kafka[0]) == (0, 42)  # INVALID_REQUEST

@@ -12,6 +12,7 @@ from streamlog.cluster.remote_clients.access_control import Acl, create_acls
 from streamlog.wire.handlers.authorization import RULES
 from streamlog.wire.handlers.requests import SERVED
 from streamlog.wire.protocol.codec import APIS, Message
+from tests.wire.consumer_group import WireGroup
 from tests.wire.handlers.test_authentication import authenticate
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch, fetch_fields, produce, produce_fields
 
@@ -332,3 +333,20 @@ def test_by_default_only_resources_with_acls_are_restricted(cluster: streamlog.C
         assert produce(client, "orders", batch(b"x"))["error_code"] == 0
         allow(cluster, TOPIC, "orders", READ, "User:bob")
         assert produce(client, "orders", batch(b"x"))["error_code"] == 29
+
+
+def test_consumer_protocol_reveals_only_topics_that_the_user_may_describe(
+    cluster: streamlog.Cluster, alice: WireClient, admin: WireClient
+) -> None:
+    allow(cluster, GROUP, "billing", READ)
+    allow(cluster, TOPIC, "orders", READ)
+    limited, unlimited = WireGroup(alice), WireGroup(admin)
+    assert limited.join("a", subscribed_topic_names=["orders", "secrets"]) == 29
+    assert limited.join("a", subscribed_topic_regex="s.*") == (2, [0, 1])
+    assert unlimited.join("b", subscribed_topic_names=[], subscribed_topic_regex="s.*") == (3, [])
+    assert limited.describe()[0] == "Reconciling"
+    cluster.create_topic("secrets", partitions=6)
+    unlimited.heartbeat("b", 3)
+    assert limited.join("a", 2, [0, 1]) == (5, [0, 1])
+    assert unlimited.heartbeat("b", 4) == (5, [0, 1, 2, 3, 4, 5])
+    assert limited.describe() == 29
