@@ -24,6 +24,7 @@ from streamlog.errors import (
     FencedInstanceIdError,
     IllegalGenerationError,
     RebalanceInProgressError,
+    StaleMemberEpochError,
     StreamlogError,
     StreamlogTimeoutError,
     UnknownMemberIdError,
@@ -143,7 +144,9 @@ class KafkaCommits:
             return backend.fatal
         context = f"the offsets of group {self._group_id!r} were not committed"
         failure = backend.connection.translated(error, context, group_id=self._group_id, **facts)
-        if isinstance(failure, IllegalGenerationError) and is_cooperative(backend.config):
+        if isinstance(failure, (IllegalGenerationError, StaleMemberEpochError)) and is_cooperative(
+            backend.config
+        ):
             # librdkafka has rejoined the group in the background, and the consumer keeps its partitions.
             return RebalanceInProgressError(str(failure), group_id=self._group_id)
         return failure

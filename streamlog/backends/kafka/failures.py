@@ -83,6 +83,7 @@ _FATAL: Final = (
     KafkaError.FENCED_INSTANCE_ID,
     KafkaError.GROUP_MAX_SIZE_REACHED,
     KafkaError.INVALID_GROUP_ID,
+    KafkaError.UNRELEASED_INSTANCE_ID,
 )
 """Fatal consumer errors. librdkafka identifies them only in the message text."""
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final
 from confluent_kafka import KafkaError, KafkaException
 
 from streamlog.backends.kafka.failures import kafka_error_of
-from streamlog.backends.kafka.options import is_cooperative
+from streamlog.backends.kafka.options import has_consumer_protocol, is_cooperative
 from streamlog.client.metrics import MemberCounts
 from streamlog.errors import StreamlogError
 from streamlog.record import TopicPartition
@@ -64,6 +64,7 @@ class KafkaMembership:
         self._backend = backend
         self._assignment = assignment
         self._subscribed: tuple[str, ...] = ()  # the topics that librdkafka is subscribed to
+        self._granted: set[tuple[str, int]] = set()  # the partitions that a callback has yet to revoke
         self._next_topics_check_ms = 0
 
     @property
@@ -149,6 +150,7 @@ class KafkaMembership:
 
     def on_assign(self, librdkafka: Librdkafka, kafka_partitions: list[KafkaTopicPartition]) -> None:
         """Handle partitions that the group has assigned to this member."""
+        self._granted |= {(partition.topic, partition.partition) for partition in kafka_partitions}
         assign = librdkafka.incremental_assign if self.is_cooperative else librdkafka.assign
         if self._has_released:
             assign([])
@@ -181,6 +183,7 @@ class KafkaMembership:
         notify: Callable[[list[TopicPartition]], None],
         is_stable: bool,
     ) -> None:
+        self._granted -= {(partition.topic, partition.partition) for partition in kafka_partitions}
         commits = self._backend.commits
         commits.is_in_callback = True
         try:
@@ -209,7 +212,7 @@ class KafkaMembership:
 
         No rebalance callback may be pending when librdkafka closes. Its group can then shut down while the
         callback is running, and the callback's `assign` or `unassign` blocks forever with the GIL held.
-        librdkafka postpones `unsubscribe` during a rebalance, so poll until it has dropped the member ID.
+        librdkafka postpones `unsubscribe` during a rebalance, so poll until it has left.
         """
         self.is_leaving = True
         if not self._subscribed:
@@ -220,8 +223,15 @@ class KafkaMembership:
             return
         librdkafka.unsubscribe()
         deadline_ms = clock.monotonic_ms() + LEAVE_MS_MAX
-        while (librdkafka.assignment() or librdkafka.memberid()) and clock.monotonic_ms() < deadline_ms:
+        while self._is_in_group() and clock.monotonic_ms() < deadline_ms:
             librdkafka.poll(LEAVE_POLL_SECONDS)
+
+    def _is_in_group(self) -> bool:
+        librdkafka = self._backend.librdkafka
+        if has_consumer_protocol(self._backend.config.librdkafka):  # the member ID outlives the membership
+            librdkafka.poll(0)  # an assignment may be waiting for its callback
+            return bool(self._granted)
+        return bool(librdkafka.assignment() or librdkafka.memberid())
 
 
 def matching(pattern: Pattern[str], names: Iterable[str]) -> tuple[str, ...]:

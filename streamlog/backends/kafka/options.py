@@ -111,12 +111,25 @@ def connection_options(
             ignored.append(str(key))
         else:
             raise _unknown(key, value)
+    if has_consumer_protocol(found):
+        raise ConfigError(
+            "group.protocol='consumer' cannot apply to a whole connection, because streams and connectors use "
+            "the classic protocol; pass it to consumer() or consumer_group()",
+            option="group.protocol",
+            value=found["group.protocol"],
+            allowed="'classic'",
+        )
     if ignored:
         logging.getLogger("streamlog").debug(
             "ignoring options that have no effect on a Kafka cluster, which has its own configuration: %s",
             ", ".join(sorted(ignored)),
         )
     return found
+
+
+def has_consumer_protocol(options: Mapping[str, object]) -> bool:
+    """Return whether librdkafka options select the consumer group protocol (KIP-848)."""
+    return str(options.get("group.protocol")).lower() == "consumer"
 
 
 def _is_cluster_option(key: str) -> bool:
@@ -146,13 +159,12 @@ def _unknown(key: object, value: object) -> ConfigError:
 
 def _value(name: str, value: object) -> object:
     """Convert a value for librdkafka, which takes lists as strings. May raise ConfigError."""
-    if name == "group.protocol" and str(value).lower() != "classic":
+    if name == "group.protocol" and str(value).lower() not in ("classic", "consumer"):
         raise ConfigError(
-            f"invalid group.protocol={value!r}: expected 'classic', which all broker versions support",
+            f"invalid group.protocol={value!r}: expected 'classic' or 'consumer'",
             option=name,
             value=value,
-            allowed="'classic'",
-            suggestion="classic",
+            allowed="'classic' or 'consumer'",
         )
     if isinstance(value, (list, tuple)):
         return _SEPARATORS.get(name, ",").join(map(str, value))
@@ -235,6 +247,15 @@ class KafkaConsumerConfig(ConsumerConfig, frozen=True, kw_only=True):
     def _parse(cls, options: Mapping[str, object], config: Mapping[str, object] | None) -> dict[str, object]:
         return _parse(super()._parse, options, config)
 
+    @classmethod
+    def _build(cls, values: Mapping[str, Any], defaults: Self | None = None) -> Self:
+        if defaults is not None and "librdkafka" in values:  # a member keeps its group's other options
+            values = {
+                **values,
+                "librdkafka": _RedactedOptions({**defaults.librdkafka, **values["librdkafka"]}),
+            }
+        return super()._build(values, defaults)
+
     def _checked(self, given: frozenset[str]) -> Self:
         if not any(name in _ASSIGNORS for name in self.partition_assignment_strategy):
             raise self.conflict(
@@ -242,6 +263,13 @@ class KafkaConsumerConfig(ConsumerConfig, frozen=True, kw_only=True):
                 ", ".join(_ASSIGNORS),
                 "librdkafka supports no other assignors",
             )
+        if has_consumer_protocol(self.librdkafka):
+            for option in ("session_timeout_ms", "heartbeat_interval_ms"):
+                default = getattr(ConsumerConfig(), option)
+                if getattr(self, option) != default:
+                    raise self.conflict(
+                        option, str(default), "with group_protocol='consumer', the broker sets it"
+                    )
         return super()._checked(given)
 
 
@@ -291,13 +319,7 @@ def consumer_options(config: KafkaConsumerConfig) -> dict[str, object]:
     librdkafka only fetches and maintains the membership. streamlog manages positions, offset resets and
     commits, as it does on an embedded cluster.
     """
-    strategies = [name for name in config.partition_assignment_strategy if name in _ASSIGNORS]
-    if any(name != "cooperative-sticky" for name in strategies):
-        # Kafka's default lists eager and cooperative assignors, and groups then use the eager one. librdkafka
-        # rejects a mix of the two.
-        strategies = [name for name in strategies if name != "cooperative-sticky"]
     poll_ms = max(config.max_poll_interval_ms, SESSION_TIMEOUT_MS_MIN)
-    session_ms = min(config.session_timeout_ms, poll_ms)
     fetch_max_bytes = max(1_000, config.fetch_max_bytes)
     wait_ms = config.fetch_max_wait_ms
     optional = {"client.rack": config.client_rack, "group.instance.id": config.group_instance_id}
@@ -312,20 +334,36 @@ def consumer_options(config: KafkaConsumerConfig) -> dict[str, object]:
         "fetch.queue.backoff.ms": 10,
         "fetch.wait.max.ms": min(wait_ms, STOP_AT_END_WAIT_MS) if config.stop_at_end else wait_ms,
         "group.id": config.group_id or NO_GROUP,
-        "heartbeat.interval.ms": max(1, min(config.heartbeat_interval_ms, session_ms // 3)),
         "isolation.level": config.isolation_level,
         "max.partition.fetch.bytes": max(1, config.max_partition_fetch_bytes),
         "max.poll.interval.ms": poll_ms,
         "message.max.bytes": min(1_000_000, fetch_max_bytes),
-        "partition.assignment.strategy": ",".join(strategies),
         "retry.backoff.ms": max(1, config.retry_backoff_ms),
         "retry.backoff.max.ms": max(1, config.retry_backoff_ms, config.retry_backoff_max_ms),
-        "session.timeout.ms": session_ms,
         "socket.timeout.ms": socket_timeout_ms(config.request_timeout_ms),
+        **_group_options(config, poll_ms),
         **{name: value for name, value in optional.items() if value is not None},
     }
 
 
-def is_cooperative(config: ConsumerConfig) -> bool:
+def _group_options(config: KafkaConsumerConfig, poll_ms: int) -> dict[str, object]:
+    """Return the options that depend on the group protocol."""
+    strategies = [name for name in config.partition_assignment_strategy if name in _ASSIGNORS]
+    if has_consumer_protocol(config.librdkafka):
+        return {"group.remote.assignor": "range" if strategies[0] == "range" else "uniform"}
+    if any(name != "cooperative-sticky" for name in strategies):
+        # Kafka's default lists eager and cooperative assignors, and groups then use the eager one. librdkafka
+        # rejects a mix of the two.
+        strategies = [name for name in strategies if name != "cooperative-sticky"]
+    session_ms = min(config.session_timeout_ms, poll_ms)
+    return {
+        "heartbeat.interval.ms": max(1, min(config.heartbeat_interval_ms, session_ms // 3)),
+        "partition.assignment.strategy": ",".join(strategies),
+        "session.timeout.ms": session_ms,
+    }
+
+
+def is_cooperative(config: KafkaConsumerConfig) -> bool:
     """Return whether members keep their partitions during a rebalance."""
-    return set(config.partition_assignment_strategy) & set(_ASSIGNORS) == {"cooperative-sticky"}
+    strategies = set(config.partition_assignment_strategy) & set(_ASSIGNORS)
+    return has_consumer_protocol(config.librdkafka) or strategies == {"cooperative-sticky"}

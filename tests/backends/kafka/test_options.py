@@ -89,9 +89,17 @@ def test_no_librdkafka_option_is_silently_ignored(
     assert caplog.text == ""
 
 
-def test_only_the_classic_group_protocol_is_accepted() -> None:
-    with pytest.raises(ConfigError, match="'classic'"):
-        KafkaConsumerConfig.from_options({"group_protocol": "consumer"})
+def test_consumer_protocol_is_an_option_of_one_consumer() -> None:
+    config = KafkaConsumerConfig.from_options({"group_protocol": "consumer"})
+    assert is_cooperative(config) and consumer_options(config)["group.remote.assignor"] == "range"
+    changed = config.replaced({"partition_assignment_strategy": "roundrobin", "client_id": "me"})
+    assert consumer_options(changed)["group.remote.assignor"] == "uniform"
+    with pytest.raises(ConfigError, match="the broker sets it"):
+        config.replaced({"session_timeout_ms": 10_000})
+    with pytest.raises(ConfigError, match="'classic' or 'consumer'"):
+        KafkaConsumerConfig.from_options({"group_protocol": "share"})
+    with pytest.raises(ConfigError, match="whole connection"):
+        connection_options({"group_protocol": "consumer"}, None)
 
 
 @pytest.mark.parametrize(

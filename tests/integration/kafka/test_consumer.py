@@ -227,3 +227,17 @@ def test_offsets_of_many_partitions_are_requested_together(
         assert consumer.beginning_offsets(partitions) == dict.fromkeys(partitions, 0)
         assert consumer.end_offsets(partitions[7]) == {partitions[7]: 0}
     assert asked == [20, 20, 1]
+
+
+def test_workers_with_the_consumer_protocol_handle_and_commit_all_records(
+    connected: Cluster, name: str
+) -> None:
+    pytest.importorskip("confluent_kafka", minversion="2.12")
+    connected.create_topic(name, partitions=2)
+    with connected.producer() as producer:
+        for number in range(100):
+            producer.send(name, b"%d" % number, partition=number % 2)
+    group, seen = connected.consumer_group(name, [name], group_protocol="consumer"), []
+    group.run(lambda record: seen.append(int(record.value)), workers=3, stop_at_end=True)
+    assert sorted(seen) == list(range(100))
+    assert group.offsets() == {(name, 0): 50, (name, 1): 50}
