@@ -40,6 +40,7 @@ from streamlog.errors import (
 )
 from streamlog.errors.protocol import error_class
 from streamlog.errors.wording import closest
+from streamlog.testing.group_faults import all_members, find_member, force_rebalance, remove_members
 from streamlog.testing.observing import is_observing
 from streamlog.wire.protocol.codec import APIS
 
@@ -47,6 +48,7 @@ if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.turns.turn import RequestHandler
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.groups.consumer_group import GroupMember
     from streamlog.runtime import Runtime
     from streamlog.wire.server.listener import Listener
 
@@ -95,7 +97,7 @@ class Fault:
 
 
 class Faults:
-    """Fault injection for the clients of a cluster: request errors, dropped connections and delays.
+    """Fault injection for the clients of a cluster: request errors, dropped connections, delays and rebalances.
 
     Faults affect both in-process clients and Kafka clients that are connected to a listener. As with Kafka,
     clients retry retriable errors and raise the others.
@@ -118,6 +120,7 @@ class Faults:
     def __init__(self, cluster: Cluster) -> None:
         self._backend = backend = brokers_of(cluster)
         backend.check_usable()
+        self._cluster = cluster
         self._lock = Lock()
         self._rules: list[Fault] = []
         self.judged_threads: set[int] = set()
@@ -237,6 +240,51 @@ class Faults:
         for connection in connections:
             connection.listener.reactor.soon(lambda connection=connection: connection.close("injected fault"))
         return len(connections)
+
+    def rebalance(self, group: str) -> None:
+        """Start a rebalance, in which the members revoke their partitions and are assigned partitions again.
+
+        In-process consumers notice it in their next poll, and Kafka clients in their next heartbeat. Members
+        that use `cooperative-sticky` rejoin, but keep their partitions.
+
+        Args:
+            group: The name of the group.
+
+        Raises:
+            UnknownMemberIdError: The group has no members.
+        """
+        force_rebalance(self._cluster, group)
+
+    def expel_member(self, group: str, member: GroupMember | str) -> None:
+        """Remove a member from its group, so that its commits fail and its partitions are reassigned.
+
+        A member that is still running reports its partitions as lost, and then rejoins.
+
+        Args:
+            group: The name of the group.
+            member: An item of `ConsumerGroup.members`, or its member id, group instance id or client id.
+
+        Raises:
+            UnknownMemberIdError: `member` does not identify exactly one member of the group.
+        """
+        remove_members(self._cluster, group, [find_member(self._cluster, group, member)])
+
+    def expire_session(self, group: str, member: GroupMember | str | None = None) -> None:
+        """End sessions without waiting for their timeout, for example after the test has killed a consumer.
+
+        As in Kafka, a member cannot distinguish this from being expelled.
+
+        Args:
+            group: The name of the group.
+            member: The member, as for `expel_member`. By default, the sessions of all members expire.
+
+        Raises:
+            UnknownMemberIdError: The group has no members, or `member` does not identify exactly one.
+        """
+        if member is None:
+            remove_members(self._cluster, group, all_members(self._cluster, group))
+        else:
+            self.expel_member(group, member)
 
     def clear(self) -> None:
         """Remove all rules. Requests that are already delayed still wait for their full delay."""
