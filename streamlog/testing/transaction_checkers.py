@@ -170,6 +170,14 @@ class OneOwner(Checker):
     def __init__(self) -> None:
         self.members: dict[Any, None] = {}
         self._seen: list[tuple[Any, ...]] = []
+        self._claims: dict[str, tuple[frozenset[Any], int]] = {}
+
+    def on_owned(self, member_id: str, partitions: frozenset[Any], now_ms: int, until_ms: int) -> None:
+        """Check the partitions of a member of the consumer protocol, which stays a member until `until_ms`."""
+        self._claims[member_id] = partitions, until_ms
+        for other, (claimed, other_until_ms) in self._claims.items():
+            if other != member_id and now_ms < min(until_ms, other_until_ms) and partitions & claimed:
+                self.fail(f"{min(partitions & claimed)} is assigned to both {other} and {member_id}")
 
     def on_step(self) -> None:
         seen = [

@@ -11,7 +11,7 @@ from streamlog.broker.coordinators.marker_sender import DecidedTransaction
 from streamlog.broker.partitions import producer_states
 from streamlog.broker.partitions.producer_states import ProducerTable
 from streamlog.client.consuming import assigned_partition
-from streamlog.core.group import assignor, group_offsets, held_records
+from streamlog.core.group import assignor, consumer_members, group_offsets, held_records
 from streamlog.core.group.group_offsets import _validate_commit
 from streamlog.core.transaction import transaction as rules
 from streamlog.errors import IllegalGenerationError, UnknownMemberIdError
@@ -121,6 +121,11 @@ def two_owners_while_a_partition_moves() -> list[Patch]:
     return [(assignor, "ASSIGNORS", {**assignor.ASSIGNORS, "cooperative-sticky": hasty})]
 
 
+def assign_before_the_revocation_is_confirmed() -> list[Patch]:
+    """Treat a partition as free as soon as its owner is requested to release it (consumer protocol)."""
+    return [(consumer_members.ConsumerMember, "held", property(lambda self: self.assigned))]
+
+
 _decode = rules.decode_value
 
 TRANSACTION_MUTATIONS = (
@@ -135,4 +140,5 @@ TRANSACTION_MUTATIONS = (
     partitions_not_added_to_the_transaction,
     new_coordinator_reverses_a_commit,
     two_owners_while_a_partition_moves,
+    assign_before_the_revocation_is_confirmed,
 )

@@ -47,6 +47,7 @@ EXPECTED: Final = (
     "timed out transactions",
     "eager rebalances",
     "cooperative rebalances",
+    "consumer protocol reassignments",
     "workers that died",
     "workers that left early",
     *KINDS,

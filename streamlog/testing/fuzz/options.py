@@ -30,6 +30,8 @@ class Options(msgspec.Struct, frozen=True):
     loose_topic: bool
     deletion: tuple[int, int]
     """The number of batches that a log deletion removes at a time, and the pause in between, in ms."""
+    consumer_protocol: bool = False
+    """Whether the run includes a group with the consumer protocol (KIP-848)."""
 
 
 def draw(seed: int) -> Options:
@@ -56,6 +58,7 @@ def draw(seed: int) -> Options:
             "replica_high_watermark_checkpoint_interval_ms": rng.choice((500, 5_000)),
             "flush_ms": rng.choice((200, 1_000, 5_000)),
             "offsets_topic_num_partitions": rng.randint(1, 3),
+            "group_consumer_session_timeout_ms": 6_000,
             "transaction_state_log_num_partitions": 2,
             "auto_leader_rebalance_enable": rng.random() < 0.5,
             "leader_imbalance_check_interval_seconds": 10,
@@ -66,6 +69,7 @@ def draw(seed: int) -> Options:
         rng.choice((6_000, 10_000)),
         rng.random() < 0.5 and brokers > 1,
         rng.choice(((1024, 1), (3, 50), (20, 1_000))),
+        rng.random() < 0.4,
     )
 
 

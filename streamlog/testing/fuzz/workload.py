@@ -23,6 +23,7 @@ import streamlog
 from streamlog.errors import StreamlogError
 from streamlog.testing.checkers import ImageInvariants
 from streamlog.testing.checks import Checks
+from streamlog.testing.fuzz.consumer_group import SimulatedMember
 from streamlog.testing.fuzz.faults import Adversary
 from streamlog.testing.fuzz.options import Options, deleting, draw
 from streamlog.testing.fuzz.pipeline import Pipeline
@@ -75,6 +76,7 @@ class Workload:
         self.acked: dict[tuple[str, int], dict[int, bytes]] = defaultdict(dict)
         self.seen: dict[tuple[str, int], set[int]] = defaultdict(set)
         self.cluster: Any = None
+        self._members: list[SimulatedMember] = []
         self._deleters: list[Any] = []
         self.last_events: list[str] = []
         self.parts: list[str] = []
@@ -150,6 +152,8 @@ class Workload:
             )
         for number in range(2):
             tasks.append(self._spawn("member", number, self._consume_in_group))
+        for number, instance_id in enumerate((None, None, "static") if options.consumer_protocol else ()):
+            tasks.append(self._spawn("heartbeats", number, partial(self._heartbeat, instance_id=instance_id)))
         tasks.append(self._spawn("reader", 0, self._read))
         tasks += self.pipeline.spawn()
         administrator = self._spawn("administrator", 0, self._administer)
@@ -274,6 +278,14 @@ class Workload:
                 self._attempt("leave", consumer.close)
                 self.checks.left(consumer)
 
+    def _heartbeat(self, rng: random.Random, instance_id: str | None) -> None:
+        member = SimulatedMember(self.cluster, self.checks, instance_id)
+        self._members.append(member)
+        while not self.is_finished:
+            before = member.owned
+            member.step(rng, is_faulty=not self.faults_ended)
+            self.counts["consumer protocol reassignments"] += member.owned != before
+
     def _on_read(self, records: list[Record]) -> None:
         self.counts["records read"] += len(records)
         self.checks.read(records)
@@ -382,6 +394,9 @@ class Workload:
                     problems += [pipeline_lag] if (pipeline_lag := self.pipeline.lag()) else []
                 except StreamlogError as error:
                     problems = [f"cannot read the group's lag: {error!r}"]
+            owned = sorted(partition.number for member in self._members for partition in member.owned)
+            if self._members and owned != list(range(len(self.cluster.topic("orders")))):
+                problems.append(f"the members of the consumer protocol own the partitions {owned}")
             if not problems:
                 return
             if simulation.now_ms > deadline_ms:
