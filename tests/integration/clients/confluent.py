@@ -251,16 +251,18 @@ class Client:
         group: str | None = None,
         instance_id: str | None = None,
         read_committed: bool = False,
+        protocol: str = "classic",
     ) -> Consumer:
         config = {
             **self._base,
             "group.id": group or "nobody",  # librdkafka requires one even with manual assignment
             "auto.offset.reset": "earliest",
             "enable.auto.commit": False,
-            "heartbeat.interval.ms": 100,
-            "session.timeout.ms": 6_000,
+            "group.protocol": protocol,
             "isolation.level": "read_committed" if read_committed else "read_uncommitted",
         }
+        if protocol == "classic":
+            config |= {"heartbeat.interval.ms": 100, "session.timeout.ms": 6_000}
         if instance_id is not None:
             config["group.instance.id"] = instance_id
         consumer = Consumer(config, topics)

@@ -155,8 +155,9 @@ class Client:
         group: str | None = None,
         instance_id: str | None = None,
         read_committed: bool = False,
+        protocol: str = "classic",
     ) -> Consumer:
-        options = [self._servers, topics, group, instance_id, read_committed]
+        options = [self._servers, topics, group, instance_id, read_committed, protocol]
         return Consumer(self._program, self._program.ask(0, "consumer", *options))
 
     def close(self) -> None:

@@ -185,8 +185,11 @@ public final class Driver {
         OneConsumer(Map<String, Object> config, JsonNode with) {
             config.put("auto.offset.reset", "earliest");
             config.put("enable.auto.commit", false);
-            config.put("heartbeat.interval.ms", 100);
-            config.put("session.timeout.ms", 6000);
+            config.put("group.protocol", with.get(5).asText());
+            if (with.get(5).asText().equals("classic")) {
+                config.put("heartbeat.interval.ms", 100);
+                config.put("session.timeout.ms", 6000);
+            }
             config.put("isolation.level", with.get(4).asBoolean() ? "read_committed" : "read_uncommitted");
             if (!with.get(2).isNull()) {
                 config.put("group.id", with.get(2).asText());
