@@ -11,7 +11,7 @@ from streamlog import Cluster, TopicPartition
 from streamlog.broker.coordinators.marker_sender import MarkerSender
 from streamlog.broker.coordinators.transaction_coordinator import TransactionCoordinator
 from streamlog.cluster.metrics_transactions import LATE_MS
-from streamlog.errors import OffsetOutOfRangeError, ProducerFencedError, ResourceNotFoundError
+from streamlog.errors import OffsetOutOfRangeError, ProducerFencedError
 from streamlog.testing import Simulation
 
 GROUPS = "kafka.server:type=group-coordinator-metrics"
@@ -293,10 +293,3 @@ def test_errors_of_producers_and_consumers(cluster: Cluster, simulation: Simulat
         assert metrics.value(CONSUMER, "consumer-error-rate") == pytest.approx(1 / 30, rel=0.1)
         assert metrics.value(ERRORS + "Fetch,error=OFFSET_OUT_OF_RANGE") == 1
         assert metrics.value(TOPICS + "FailedFetchRequestsPerSec") == 0
-
-
-@pytest.mark.parametrize("brokers", [1])
-def test_new_consumer_group_protocol_has_no_metrics(cluster: Cluster, brokers: int) -> None:
-    for attribute in ("consumer-group-count", "consumer-group-rebalance-count"):
-        with pytest.raises(ResourceNotFoundError):
-            cluster.metrics().value(GROUPS, attribute)

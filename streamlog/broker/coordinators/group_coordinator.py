@@ -214,7 +214,9 @@ class GroupCoordinator(Coordinator):
                     elif kind is GroupChanged and change.state.state in (State.STABLE, State.EMPTY):
                         hosted, generation = staged.hosted, change.state.generation
                         if generation != hosted.stable_generation:
-                            counters.rebalanced(hosted.name, len(change.state.members))
+                            counters.rebalanced(
+                                hosted.name, len(change.state.members or change.state.consumers)
+                            )
                         hosted.stable_generation = generation
 
     # -- loading ---------------------------------------------------------------------------------------------

@@ -51,7 +51,6 @@ def summary(cluster: streamlog.Cluster) -> Any:
 def test_partition_moves_only_after_its_owner_releases_it(
     cluster: streamlog.Cluster, group: WireGroup
 ) -> None:
-    cluster.metrics()  # starts the counters
     start_moving_a_partition(group)
     assert group.describe() == ("Reconciling", 3, 3, {"a": (2, [0, 1], [0]), "b": (3, [], [1])})
     finish_moving_it(group)
