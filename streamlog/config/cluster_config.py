@@ -294,7 +294,7 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         int,
         _COUNT,
         "Heartbeat interval of Kafka clients with `group.protocol=consumer`. Kafka's default is 5000, but a"
-        " rebalance takes up to two intervals.",
+        " rebalance takes up to two intervals. librdkafka reconnects if a heartbeat takes longer than this.",
     ] = 500
 
     # Transactions and idempotent producers.

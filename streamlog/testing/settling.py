@@ -34,11 +34,12 @@ from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC
 from streamlog.core.group.consumer_protocol import decode_subscription
 from streamlog.core.group.group_state import State
-from streamlog.errors import ConfigError, StreamlogError
+from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.testing.first_fetches import first_fetches
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
+from streamlog.wire.handlers.patterns import matching_topics
 
 if TYPE_CHECKING:
     from streamlog.broker.coordinators.hosted_group import HostedGroup
@@ -113,7 +114,8 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
 
     Raises:
         NotSettledError: The timeout expired. This is an `AssertionError` whose message explains which group
-            is stuck on which partition, and why.
+            is stuck on which partition, and why. It also names the requests that a listener has rejected
+            as unsupported.
         ConfigError: An argument is invalid.
         IllegalStateError: The call would block a running event loop. Use `streamlog.testing.aio` there.
 
@@ -163,7 +165,7 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
                 return
             left_ms = deadline_ms - clock.monotonic_ms()
             if left_ms <= 0:
-                raise NotSettledError(timeout_ms, stuck)
+                raise NotSettledError(timeout_ms, [*stuck, *_unsupported_requests(cluster)])
             changes.wait(left_ms)
     finally:
         changes.close()
@@ -172,6 +174,17 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
 def _written(cluster: Cluster) -> int:
     """Return a number that increases with every record written to any topic."""
     return sum([partition.high_watermark for name in cluster.topics for partition in cluster.topic(name)])
+
+
+def _unsupported_requests(cluster: Cluster) -> Iterator[Stuck]:
+    """Yield an entry for each unsupported request, which may be the reason why a client is stuck."""
+    try:
+        listeners = list(brokers_of(cluster).listeners)
+    except UnsupportedOperationError:
+        return  # the brokers run in another process
+    for listener in listeners:
+        for rejection in listener.rejections.unsupported:
+            yield Stuck(None, f"the listener rejected an unsupported request from {rejection}")
 
 
 def _pending_sends(cluster: Cluster) -> Iterator[Stuck]:
@@ -315,6 +328,8 @@ class _ProgressCheck:
         for member in group.members if are_consumers else ():
             if member.metadata:
                 names.update(decode_subscription(member.metadata).topics)
+            if not self._backend.metadata.image.acls:  # ACLs may hide a matching topic from the member
+                names.update(matching_topics(member.pattern, self._backend))
         committed = self._backend.coordinator.committed(group.group_id, None)
         topics = self._backend.topics
         for missing in sorted(names - set(topics)):

@@ -17,6 +17,8 @@ from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.testing import settling
 from streamlog.testing.settling import NotSettledError, Stuck, settle
 from tests.waiting import until
+from tests.wire.consumer_group import WireGroup
+from tests.wire.wire_client import WireClient
 
 
 def send(cluster: Cluster, count: int = 10) -> None:
@@ -212,3 +214,33 @@ def test_blocking_settle_is_rejected_in_an_event_loop(cluster: Cluster) -> None:
                 settle(other)  # type: ignore[arg-type]
 
     asyncio.run(main())
+
+
+def test_timeout_names_each_unsupported_request_once(cluster: Cluster) -> None:
+    with cluster.listen() as listener, WireClient(listener.bootstrap_servers) as client:
+        WireGroup(client).join("a")
+        client.call("JoinGroup", 5, group_id="billing")
+        for _ in range(2):
+            client.call("ShareGroupHeartbeat", 1, group_id="jobs", member_id="m")
+        client.send("GetTelemetrySubscriptions", 0)
+        assert client.is_closed()
+        with pytest.raises(NotSettledError) as caught:
+            settle(cluster, timeout=0, groups="jobs")
+    lines = str(caught.value).splitlines()[2:]
+    requests = ["JoinGroup version 5", "ShareGroupHeartbeat version 1", "GetTelemetrySubscriptions version 0"]
+    for request, line in zip(requests, lines, strict=True):
+        assert f"unsupported request from 127.0.0.1 ('test'): {request}" in line
+
+
+def test_consumer_protocol_group_is_not_settled_until_it_has_all_matching_topics(cluster: Cluster) -> None:
+    with cluster.listen() as listener, WireClient(listener.bootstrap_servers) as client:
+        group = WireGroup(client)
+        group.join("a", subscribed_topic_regex="orders.*")
+        assert group.commit("a", 2, 0, 0) == group.commit("a", 2, 1, 0) == 0
+        settle(cluster, timeout=0)
+        cluster.create_topic("orders-eu", partitions=2)
+        with pytest.raises(NotSettledError, match="orders-eu-1: unassigned"):
+            settle(cluster, timeout=0)
+        group.join("b")
+        with pytest.raises(NotSettledError, match="Reconciling"):
+            settle(cluster, timeout=0)

@@ -87,7 +87,8 @@ def _validate_group(draft: GroupDraft, event: ConsumerGroupHeartbeat) -> Streaml
     if draft.group.state is not State.EMPTY:
         return GroupIdNotFoundError(
             f"group {draft.group_id} has members that use the classic protocol; "
-            "close them first, or set group.protocol=classic"
+            "close them first, or set group.protocol=classic",
+            is_unsupported=True,
         )
     if event.member_epoch != JOIN_EPOCH:
         return GroupIdNotFoundError(f"no group named {draft.group_id} uses the consumer protocol")
@@ -158,7 +159,7 @@ def _join_or_stay(draft: GroupDraft, event: ConsumerGroupHeartbeat) -> None:
     )
     if is_changed:
         draft.advance_epoch()
-    if group.target.epoch < group.generation:
+    if is_changed or group.target.epoch != group.generation:
         update_targets(group, event.topics)
     member = reconciled(group, group.consumers[member_id], event.owned)
     draft.put_consumer(member)

@@ -412,6 +412,7 @@ def _reject_classic(draft: GroupDraft, event: Heartbeat | JoinGroup | SyncGroup)
             f"group {draft.group_id} has members with group.protocol=consumer, so a member that uses the "
             "classic protocol cannot join; close them first, or use another group",
             protocol_type=event.protocol_type,
+            is_unsupported=True,
         )
     draft.reply(event.token, error)
 

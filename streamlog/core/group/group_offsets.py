@@ -135,7 +135,7 @@ def _validate_consumer_commit(draft: GroupDraft, event: OffsetCommit) -> Streaml
         return draft.unknown_member(event.member_id)
     if not event.supports_member_epoch:
         return UnsupportedVersionError(
-            "members of the consumer protocol need OffsetCommit version 9 or later"
+            "members of the consumer protocol need OffsetCommit version 9 or later", is_unsupported=True
         )
     if epoch == member.epoch:
         return None

@@ -9,12 +9,21 @@ A connection sends responses in request order, regardless of the order in which 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.turns.pending import Pending
-from streamlog.errors import ClosedError, NetworkError, StreamlogError
+from streamlog.errors import (
+    ClosedError,
+    InvalidRegularExpressionError,
+    NetworkError,
+    StreamlogError,
+    UnsupportedAssignorError,
+    UnsupportedSaslMechanismError,
+    UnsupportedVersionError,
+    error_class,
+)
 from streamlog.runtime import ERROR, INFO, Logger
-from streamlog.wire.protocol.codec import Message, encode_response
+from streamlog.wire.protocol.codec import APIS, Message, encode_response
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -25,6 +34,16 @@ if TYPE_CHECKING:
     from streamlog.wire.server.listener import Listener
 
 _LOGGER = Logger()
+API_VERSIONS: Final = 18
+UNSUPPORTED_CODES: Final = frozenset(
+    kind.code
+    for kind in (
+        UnsupportedVersionError,
+        UnsupportedSaslMechanismError,
+        UnsupportedAssignorError,
+        InvalidRegularExpressionError,
+    )
+)
 
 
 class Exchange:
@@ -77,6 +96,9 @@ class Exchange:
         if message is not None:
             if self.amend is not None:
                 self.amend(message)
+            code = message.get("error_code", 0)
+            if code in UNSUPPORTED_CODES and self.api_key != API_VERSIONS:  # there it is part of negotiation
+                self._note_unsupported(message.get("error_message") or error_class(code).__name__)
             self.buffers = encode_response(self.api_key, self.version, self.correlation_id, message)
             # Only a Fetch response with records has several buffers, and those are always built in the
             # reactor thread.
@@ -88,6 +110,10 @@ class Exchange:
         listener.traffic.answered(self, message)
         self.is_answered = True
         listener.schedule_responses(self.connection)
+
+    def _note_unsupported(self, reason: str) -> None:
+        request = f"{APIS[self.api_key].name} version {self.version}"
+        self.listener.rejections.add_unsupported(self.connection, f"{request}: {reason}")
 
     def drop(self, reason: str) -> None:
         """Close the connection instead of responding. Can be called from any thread."""
@@ -112,6 +138,8 @@ class Exchange:
             if error is None:
                 self.answer(done(pending.reply))
             elif isinstance(error, StreamlogError):
+                if error.facts.get("is_unsupported"):  # the response has no top-level code that shows this
+                    self._note_unsupported(str(error))
                 self.answer(failed(error))
             else:
                 self.drop(f"the broker failed to process a request: {error!r}")

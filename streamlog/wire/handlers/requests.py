@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.broker.requests.coordinator_api import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import InvalidRequestError, UnsupportedVersionError
-from streamlog.wire.handlers.exchange import Exchange
+from streamlog.wire.handlers.exchange import API_VERSIONS, Exchange
 from streamlog.wire.protocol.codec import APIS, Message, decode_request, read_request_header
 from streamlog.wire.protocol.schema import api_name
 
@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.wire.server.connection import Connection
 
-API_VERSIONS: Final = 18
 PRODUCE: Final = 0
 SMALL_BYTES_MAX: Final = 8 * 1024 * 1024
 """The size limit for all requests except Produce. Decoding can use 100 times a request's size in memory."""

@@ -32,7 +32,7 @@ from collections import deque
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.errors import IllegalSaslStateError, StreamlogError
+from streamlog.errors import IllegalSaslStateError, StreamlogError, UnsupportedVersionError
 from streamlog.runtime import DEBUG, ERROR, Logger
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.requests import PRODUCE
@@ -208,6 +208,8 @@ class Connection:
             except IllegalSaslStateError as error:
                 return self._reject(str(error))
             except StreamlogError as error:
+                if isinstance(error, UnsupportedVersionError):
+                    self.listener.rejections.add_unsupported(self, str(error))
                 return self.end(str(error), is_client_error=True)
             except Exception as error:  # a server error; without this the client would wait forever
                 _LOGGER.log(ERROR, "%r: failed to start a request", self, exc_info=error)

@@ -2,6 +2,8 @@
 
 Such a client usually reconnects immediately and indefinitely. The first rejection is logged right away. Later
 ones are summarized once a minute, by client and reason, until a minute passes without any.
+
+The latest unsupported requests are also kept, so that `settle` can name them when a test times out.
 """
 
 from __future__ import annotations
@@ -29,21 +31,28 @@ class RejectionLog:
         self._reactor = reactor
         self._is_waiting = False
         self._held: Counter[str] = Counter()
+        self.unsupported: tuple[str, ...] = ()
+        """The latest distinct clients and unsupported requests. Any thread may read this."""
 
     def __repr__(self) -> str:
         return f"RejectionLog({self._held.total()} not yet logged)"
 
     def add(self, connection: Connection, reason: str) -> None:
         """Record a connection that was closed because of a client error."""
-        client_id = connection.client_id[:CLIENT_ID_SHOWN_MAX]
-        client = f"{connection.host} ({client_id!r})" if client_id else connection.host
-        rejection = f"{client}: {reason}"
+        rejection = _described(connection, reason)
         if self._is_waiting:
             is_known = rejection in self._held or len(self._held) < KINDS_MAX
             self._held[rejection if is_known else "others"] += 1
         else:
             _LOGGER.log(WARNING, "rejected a connection from %s", rejection)
             self._wait()
+
+    def add_unsupported(self, connection: Connection, reason: str) -> None:
+        """Record a request that was rejected as unsupported. Can be called from any thread."""
+        if not self._reactor.is_here:
+            self._reactor.soon(lambda: self.add_unsupported(connection, reason))
+        elif (rejection := _described(connection, reason)) not in self.unsupported:
+            self.unsupported = (*self.unsupported, rejection)[-KINDS_MAX:]
 
     def flush(self) -> None:
         """Log a summary of the accumulated rejections."""
@@ -65,3 +74,9 @@ class RejectionLog:
         if self._held:
             self.flush()
             self._wait()
+
+
+def _described(connection: Connection, reason: str) -> str:
+    client_id = connection.client_id[:CLIENT_ID_SHOWN_MAX]
+    client = f"{connection.host} ({client_id!r})" if client_id else connection.host
+    return f"{client}: {reason}"
