@@ -84,7 +84,7 @@ class Heartbeat(msgspec.Struct, frozen=True, gc=False, kw_only=True):
 
 
 class ConsumerGroupHeartbeat(msgspec.Struct, frozen=True, kw_only=True):
-    """A request of the consumer protocol (KIP-848). Fields that are None have not changed since the last one."""
+    """A request of the consumer protocol (KIP-848). A field is None if its value has not changed."""
 
     token: int
     member_id: str
