@@ -72,6 +72,8 @@ nav:
       - Event sourcing: how-to/event-sourcing.md
       - Transactional outbox: how-to/transactional-outbox.md
       - Ship logs to OpenSearch: how-to/ship-logs.md
+      - Test Kafka code: how-to/test-kafka-code.md
+      - Benchmark a pipeline: how-to/benchmark-a-pipeline.md
       - Deploy: how-to/deploy.md
       - Change a running application: how-to/change-a-running-application.md
       - Back up and restore: how-to/back-up-and-restore.md
