@@ -32,7 +32,7 @@ def run(argv: Sequence[str] | None) -> int:
             getattr(arguments, "family", parser).print_help(sys.stderr)
             return failures.USAGE
         terminal = Terminal(json=arguments.json, quiet=arguments.quiet)
-        with command_signals(), _readable_warnings():
+        with command_signals(), _readable_warnings(), _readable_log_records():
             code: int = arguments.run(arguments, terminal)
             terminal.flush()
         return code
@@ -84,6 +84,23 @@ def _readable_warnings() -> Iterator[None]:
         yield
     finally:
         warnings.formatwarning = original
+
+
+@contextmanager
+def _readable_log_records() -> Iterator[None]:
+    """Escape the log records, including their tracebacks, that are printed because no handler is configured."""
+    import logging
+
+    class Readable(logging.Formatter):
+        def format(self, record: logging.LogRecord) -> str:
+            return readable_lines(super().format(record))
+
+    handler = logging.lastResort or logging.NullHandler()
+    original, handler.formatter = handler.formatter, Readable()
+    try:
+        yield
+    finally:
+        handler.formatter = original
 
 
 def _silence_stdout_if_broken() -> None:

@@ -9,7 +9,7 @@ import warnings
 import pytest
 
 import streamlog
-from streamlog.cli.running import _readable_warnings, run
+from streamlog.cli.running import _readable_log_records, _readable_warnings, run
 from streamlog.runtime import WARNING, Logger
 
 NAME = "x\x1b[2J\x9b\u202e\nforged [bold]y"
@@ -87,3 +87,17 @@ def test_log_lines_and_warnings_are_escaped(caplog):
     assert caplog.messages[0].isprintable()
     with _readable_warnings():
         assert "\x1b" not in warnings.formatwarning(NAME, UserWarning, "file", 1)
+
+
+def test_tracebacks_in_log_records_are_escaped(capsys, monkeypatch):
+    monkeypatch.setattr(logging.getLogger("without-handlers"), "propagate", False)
+    with _readable_log_records():
+        Logger("without-handlers").log(WARNING, "failed", exc_info=ValueError(NAME))
+    assert r"ValueError: x\x1b[2J" in capsys.readouterr().err
+
+
+def test_explain_keeps_a_carriage_return_within_its_line():
+    with streamlog.open(":memory:") as cluster:
+        cluster.sql("CREATE STREAM s (`a\rb` INT) WITH (kafka_topic='s', partitions=2, value_format='JSON')")
+        plan = cluster.sql("EXPLAIN SELECT `a\rb`, COUNT(*) FROM s WHERE `a\rb` > 1 GROUP BY `a\rb`")
+        assert any("a\rb" in row[0] for row in plan)

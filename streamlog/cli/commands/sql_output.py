@@ -66,7 +66,7 @@ def _write_finite(rows: Rows, format: str, terminal: Terminal) -> None:
             terminal.note(plural(len(rows), "row"))
     if format == "table" and rows.message:
         terminal.flush()
-        for text in rows.message.splitlines():
+        for text in rows.message.removesuffix("\n").split("\n"):
             terminal.note(text)
 
 

@@ -229,7 +229,7 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
             with open(arguments.svg, "w", encoding="utf-8") as file:
                 file.write(descriptions[found[0].name].svg)
     if terminal.json:
-        terminal.document({name: text.splitlines() for name, text in descriptions.items()})
+        terminal.document({name: text.removesuffix("\n").split("\n") for name, text in descriptions.items()})
     else:
         for text in descriptions.values():
             terminal.data(f"{text}\n".encode("utf-8", "backslashreplace"))

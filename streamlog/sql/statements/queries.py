@@ -128,7 +128,7 @@ def explain(context: Context, text: str, part: ScriptStatement, parameters: Para
         target = declared_in(create_text(kind, "result", persistent.columns, [], "result"))
         app = persistent.application(context.cluster, "explain", target)
     lines = [
-        *str(app.describe()).splitlines(),
+        *str(app.describe()).removesuffix("\n").split("\n"),
         f"planner: {PLANNERS[persistent.rules]}",
         f"semantics: {persistent.rules}",
         *(f"  {rule}" for rule in persistent.departures),
