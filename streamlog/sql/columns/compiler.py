@@ -23,6 +23,8 @@ from datetime import timedelta
 from decimal import Decimal
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from streamlog.client.rows import ResultWarning
 from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
@@ -80,6 +82,22 @@ _INTEGERS: Final = ("INTEGER", "BIGINT")
 _SIGNS: Final = {"=": "==", "<>": "!=", "<": "<", "<=": "<=", ">": ">", ">=": ">="}
 _ONE_OPERATOR: Final = re.compile(r"\((\w+) ([-+*<>]|[<>=!]=) (\w+)\)")
 """The source of an operation on two variables or constants that needs no NULL checks or conversions."""
+_NESTED_MAX: Final = 8
+"""Longer chains of operators or CASE branches compile to flat source, because Python limits nesting."""
+
+
+class _Compiled(syntax.Node, frozen=True):
+    """An operand that is already compiled. `original` is compiled again if its literals must become exact."""
+
+    result: CompiledExpression
+    original: syntax.Expression | None = None
+    is_exact: bool = False
+
+
+def precompiled(node: syntax.Expression, result: CompiledExpression) -> Any:
+    """Return a node that compiles to `result`. Names and constants are kept, because coercion inspects them."""
+    is_simple = isinstance(node, (syntax.Name, *_CONSTANTS))
+    return node if is_simple else _Compiled(result, at=node.at, width=node.width)
 
 
 class Compiler:
@@ -145,6 +163,11 @@ class Compiler:
 
     # -- nodes -------------------------------------------------------------------------------------------
 
+    def compiled(self, node: _Compiled) -> CompiledExpression:
+        if node.original is not None and node.is_exact != self.coercion.is_exact:
+            return self.compile(node.original)
+        return node.result
+
     def literal(self, node: syntax.Literal) -> CompiledExpression:
         if node.digits and self.coercion.is_exact:
             number = Decimal(node.digits)
@@ -190,10 +213,26 @@ class Compiler:
         return self._made([operand], call.format, operand.type, makes_null=operand.type.name == ANY)
 
     def binary(self, node: syntax.Binary) -> CompiledExpression:
-        sign = node.operator
-        if sign in ("AND", "OR"):
-            return self._connected(node, sign)
-        nodes = node.left, node.right
+        if node.operator in ("AND", "OR"):
+            return self._connected(node, node.operator)
+        chain = [node]
+        while isinstance(left := chain[-1].left, syntax.Binary) and left.operator not in ("AND", "OR"):
+            chain.append(left)
+        if len(chain) <= _NESTED_MAX:
+            return self._operation(node, node.left)
+        name, steps, result = self.temporary(), list[str](), self.compile(chain.pop())
+        for link in reversed(chain):
+            steps.append(f"({name} := {result.source}), ")
+            result = self._operation(
+                link, _Compiled(replace(result, source=name), link.left, self.coercion.is_exact)
+            )
+            if not re.search(rf"\b{name}\b", result.source):  # The left operand was compiled again.
+                steps.clear()
+        return replace(result, source=f"({''.join(steps)}{result.source},)[-1]")
+
+    def _operation(self, node: syntax.Binary, first: Any) -> CompiledExpression:
+        """Compile one operator. `first` is its left operand, which may be compiled already."""
+        sign, nodes = node.operator, (first, node.right)
         both = self.coercion.compared(nodes) if sign in _SIGNS else self.coercion.together(nodes)
         if sign == "+" and STRING in (both[0].type, both[1].type):
             both = [self.coercion.as_string(operand) for operand in both]
@@ -210,7 +249,7 @@ class Compiler:
         if sign == "||" or (sign == "+" and left.type == right.type == STRING):
             return self._made(both, call, STRING)
         moves_date = sign in "+-" and {left.type.name, right.type.name} == {"DATE", "INTERVAL"}
-        is_in_days = moves_date and self._is_in_days(nodes[left.type.name == "DATE"])
+        is_in_days = moves_date and self._is_in_days(node.right if left.type.name == "DATE" else node.left)
         moving = type_of_moving(sign, left.type, right.type, is_in_days)
         if moving is not None:
             if moves_date and node.is_first_version:
@@ -386,19 +425,36 @@ class Compiler:
             f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False
         )
 
+    def _case_tests(self, node: syntax.Case) -> list[str]:
+        """Return the source of each branch's condition. The first one evaluates the subject for all of them."""
+        conditions = [condition for condition, _ in node.branches]
+        if node.subject is None:
+            return [self.compile(condition).source for condition in conditions]
+        name, subject = self.temporary(), self.compile(node.subject)
+        if (
+            subject.type.contains("DOUBLE")
+            and not self.coercion.is_exact
+            and any(self.compile(value).type.contains("DECIMAL") for value in conditions)
+        ):
+            subject = self.coercion.exactly(node.subject)
+        left = precompiled(node.subject, replace(subject, source=name))
+        tests = [
+            self.compile(syntax.Binary("=", left, value, at=value.at, width=value.width)).source
+            for value in conditions
+        ]
+        if left is not node.subject:
+            tests[0] = f"({name} := {subject.source}, {tests[0]})[1]"
+        return tests
+
     def case(self, node: syntax.Case) -> CompiledExpression:
-        tests = []
-        for condition, _ in node.branches:
-            if node.subject is not None:
-                condition = syntax.Binary(
-                    "=", node.subject, condition, at=condition.at, width=condition.width
-                )
-            tests.append(self.compile(condition))
+        tests = self._case_tests(node)
         nodes = [*(result for _, result in node.branches), node.otherwise or syntax.Literal(None)]
         results = self.coercion.alike(nodes)
-        source = results[-1].source
-        for test, found in reversed(list(zip(tests, results, strict=False))):
-            source = f"({found.source} if {test.source} is True else {source})"
+        *sources, otherwise = (result.source for result in results)
+        if len(tests) <= _NESTED_MAX:
+            source = f"({''.join(map('{} if {} is True else '.format, sources, tests))}{otherwise})"
+        else:
+            source = f"({''.join(map('{} is True and ({},) or '.format, tests, sources))}({otherwise},))[0]"
         is_sure = all(result.is_sure and not result.may_be_anything for result in results)
         return CompiledExpression(source, common([result.type for result in results]), is_sure=is_sure)
 
@@ -571,6 +627,7 @@ def _is_same_kind(left: SqlType, right: SqlType) -> bool:
 
 
 _PARTS: Final[Mapping[type, Callable[[Compiler, Any], CompiledExpression]]] = {
+    _Compiled: Compiler.compiled,
     syntax.Literal: Compiler.literal,
     syntax.Parameter: Compiler.parameter,
     syntax.Name: Compiler.name,

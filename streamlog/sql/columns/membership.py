@@ -8,7 +8,7 @@ from decimal import Decimal
 from typing import Any, Final
 
 from streamlog.sql import syntax
-from streamlog.sql.columns.compiler import Compiler
+from streamlog.sql.columns.compiler import Compiler, precompiled
 from streamlog.sql.columns.scope import CompiledExpression
 from streamlog.sql.functions.operators import is_in
 from streamlog.sql.functions.types import BOOLEAN, SqlType
@@ -99,14 +99,15 @@ class SetCompiler(Compiler):
             )
             super().compile(syntax.In(expression.operand, examples, False, at=at, width=width))
             return self._lookup(expression.operand, expression.members, expression.is_not)
-        compiled = super().compile(expression)
         if isinstance(expression, syntax.In):
             values = [
                 value.value if isinstance(value, syntax.Literal) else None for value in expression.values
             ]
             if all(type(value) is int for value in values):
-                return self._lookup(expression.operand, InValues(values), expression.is_not)
-        return compiled
+                operand = precompiled(expression.operand, self.compile(expression.operand))
+                super().compile(syntax.In(operand, expression.values, False))  # This checks the types.
+                return self._lookup(operand, InValues(values), expression.is_not)
+        return super().compile(expression)
 
     def _correlated(self, node: Lookup) -> CompiledExpression:
         arguments, type = [self.compile(key) for key in node.keys], node.returns

@@ -116,7 +116,6 @@ def test_long_chains_do_not_exceed_the_nesting_limit():
         ("LEFT(s)", "LEFT takes 2 arguments, not 1"),
         ("CAST(s AS INTGER)", "unknown type INTGER; did you mean INTEGER?"),
         ("n = ?", "there is no value for this ?; 0 were passed"),
-        (" || ".join(["s"] * 150), "too many operators in one expression"),
         (" || ".join(["s"] * 1000), "too many chained operators"),
     ],
 )
