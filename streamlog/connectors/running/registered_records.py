@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.refusals import Refusal
+    from streamlog.connectors.running.unknown_ids import UnknownIds
     from streamlog.record import Headers, Record
     from streamlog.schemas.decoding import Writer
 
@@ -49,11 +50,18 @@ _NOT_ASCII: Final = re.compile(r"[^\0-\x7f]+")
 
 
 def decoded_records(
-    cluster: Cluster, records: list[Record], reads: str, refused: list[Refusal], scales: KeyScales
+    cluster: Cluster,
+    records: list[Record],
+    reads: str,
+    refused: list[Refusal],
+    scales: KeyScales,
+    unknown: UnknownIds,
 ) -> tuple[list[Record], list[Record]]:
     """Return the converted records and their originals. Add those that do not match their schema to `refused`."""
     registry, converted = registry_of(cluster), list(records)
-    for writer, rows, keys in registry.decoded(records, is_key=True).groups:
+    decoded = registry.decoded(records, is_key=True)
+    unknown.report(registry, records, decoded, is_key=True)
+    for writer, rows, keys in decoded.groups:
         converters = {
             topic: _key_converter(registry, writer, topic, reads, scales)
             for topic in {records[row].topic for row in rows}
@@ -63,7 +71,8 @@ def decoded_records(
             scales.note_times(topic, own, writer.codec.shape)
         for row, key in zip(rows, keys, strict=True):
             converted[row] = converters[records[row].topic](records[row], key)
-    groups, failures = registry.decoded(records, is_key=False, is_typed=reads == "columns")
+    groups, failures = decoded = registry.decoded(records, is_key=False, is_typed=reads == "columns")
+    unknown.report(registry, records, decoded, is_key=False)
     for writer, rows, values in groups:
         columns = _Columns(writer) if reads == "columns" else None
         for row, value in zip(rows, values, strict=True):

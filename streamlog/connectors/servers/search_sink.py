@@ -29,6 +29,7 @@ from contextlib import suppress
 from datetime import datetime, timezone
 from itertools import chain, repeat
 from typing import Any, Final
+from urllib.parse import unquote
 
 import msgspec
 
@@ -45,6 +46,11 @@ BODY_BYTES_MAX: Final = 5_000_000
 ID_BYTES_MAX: Final = 512
 TOPIC_INDEX: Final = "{topic}"
 """Selects the default index in a URL whose path has a prefix."""
+URL_ESCAPE: Final = re.compile(
+    r"%%|%[2-7][0-9a-f]|(%c[2-9a-f]|%d[0-9a-f]|(%e[0-9a-f]|%f[0-4]%[89ab][0-9a-f])%[89ab][0-9a-f])%[89ab][0-9a-f]",
+    re.IGNORECASE,
+)
+"""Matches `%%` or one percent-encoded UTF-8 character, but not a date pattern such as the `%d` in `%d01`."""
 RESPONSE_FILTER: Final = "filter_path=errors,ingest_took,error.reason,items.*.status,items.*.error.*"
 DOCUMENT_ERRORS: Final = frozenset(
     {
@@ -158,6 +164,7 @@ def search(
     server, _, index = place.rpartition("/")
     if server.endswith("/"):  # the slash belongs to "http://", so the URL has no path
         server, index = place, ""
+    index = URL_ESCAPE.sub(lambda match: unquote(match[0]), index)
     client = HttpClient(
         server + mark + query,
         headers,

@@ -31,6 +31,7 @@ from streamlog.connectors.worker import Worker
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import closest
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -43,6 +44,11 @@ _BOOLEANS: Final = {
 _NOT_IN_NAMES: Final = re.compile(r"[^\w.]+", re.ASCII)
 _SIMPLE: Final = re.compile(r"/?[\w.]+(/[\w.]+)*", re.ASCII)
 """Matches topics and paths that convert to a connector name unambiguously."""
+_BEFORE_LATER_AT: Final = re.compile(
+    r"(?:(?:webhook\+)?https?|s3|sqlite[+\w]*)://(?:[^/?]*@)?([^/?@]*[/?]\S*)@"
+    r"|[+\w]+://(?:\S*?@)?([^/?@]*/[^?@]*)\?\w+=\S*@"
+)
+"""Captures a URL's address before an `@` in its path or query. A database's password may contain `/` and `?`."""
 
 
 class Outside(NamedTuple):
@@ -104,6 +110,13 @@ def topics_of(places: str | list[str]) -> list[str] | None:
 
 def name_for(source: str, target: str) -> str:
     """Derive a stable, unique connector name from two endpoints. The name contains no passwords."""
+    matches = filter(None, map(_BEFORE_LATER_AT.match, (source, target)))
+    omitted = [_digest(without_passwords(match[1] or match[2])) for match in matches]
+    return "-".join([_base_name(source, target), *omitted])
+
+
+def _base_name(source: str, target: str) -> str:
+    """Derive a name that omits everything before a URL's last `@`, because that could be a password."""
     places = [_named(place) for place in (source, target)]
     name = _short_name(places)
     if all(map(_SIMPLE.fullmatch, places)) and name.count("-to-") == 1:
@@ -112,11 +125,11 @@ def name_for(source: str, target: str) -> str:
 
 
 def name_in(cluster: Cluster, source: str, target: str) -> str:
-    """Return the result of `name_for`, or the short name if the connector has already run under it.
+    """Return the result of `name_for`, or a shorter name if the connector has already run under it.
 
-    The short name has no digest, so several endpoints may have shared it. It is kept for file sources and for
+    A shorter name lacks a digest, so several endpoints may have shared it. It is kept for file sources and for
     sinks that store their own positions, because those positions identify the endpoint. Any other connector
-    copies the position to its unique name, so that its progress does not factory the others skip data.
+    copies the position to its unique name, so that its progress does not make the others skip data.
     """
     name, short = name_for(source, target), _short_name([_named(source), _named(target)])
     if name == short:
@@ -130,11 +143,16 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         identifies_endpoint = _factory(target, is_source=False) not in (search, webhook)
     else:
         return name  # the target does not exist, so the short name belongs to another path
+    if (base := _base_name(source, target)) in known:
+        short = base
     if short not in known or name in known:
         return name
     if identifies_endpoint:
         return short
     copy_position(cluster, short, name)
+    if short == base:
+        message = "%s resumes from the position of %s; if that connector had another URL, reset the offsets"
+        Logger("streamlog.connectors").log(WARNING, message, name, short)
     return name
 
 

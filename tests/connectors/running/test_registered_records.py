@@ -119,3 +119,14 @@ def test_key_in_two_versions_is_one_key(cluster, tmp_path, format: str) -> None:
         worker.sink("index", connectors.search(f"{server.url}/t"), "t")
         worker.run(stop_at_end=True)
     assert sorted(index.values()) == [1, 2, 3] and index[ONE] == 3
+
+
+def test_unknown_schema_id_is_reported_once(cluster, tmp_path, caplog) -> None:
+    cluster.create_topic("t", partitions=2)
+    known, key = (
+        encoded(cluster, "t-value", record(field("n", "long")), {"n": 1}),
+        (10**15).to_bytes(8, "big"),
+    )
+    send(cluster, "t", (key, known), *[(key, b"\0\0\0\0\x63\2")] * 2)
+    copy(cluster, connectors.file(tmp_path / "a.jsonl"))
+    assert caplog.text.count("has no schema") == caplog.text.count("the id 99") == 1

@@ -351,3 +351,10 @@ def test_csv_cells_are_sent_with_their_types() -> None:
     value = b'{"id":"007","price":"1.234,50","day":"01.03.2024","n":"many"}'
     _, document = documents(Record(**PLACE, offset=1, value=value, headers=headers), timestamp=False)
     assert document == {"id": "007", "price": 1234.5, "day": "2024-03-01", "n": "many"}
+
+
+@pytest.mark.parametrize(
+    ("path", "index"), [("caf%C3%A9-%Y", "café-%Y"), ("a%2Bb-%25Y", "a+b-%Y"), ("%Y%m%d01", "%Y%m%d01")]
+)
+def test_index_is_percent_decoded(path: str, index: str) -> None:
+    assert connectors.search(f"http://127.0.0.1/{path}")._index == index

@@ -365,3 +365,22 @@ def test_schema_pattern_qualifies_tables() -> None:
     config = {"connector.class": "JdbcSource", "connection.url": "jdbc:sqlite:x", "table.whitelist": "orders"}
     [step] = steps_of("s", {**config, "schema.pattern": "sales"})
     assert (step.target, step.options["select"]) == ("topic:orders", "sales.orders")
+
+
+@pytest.mark.parametrize(
+    "url",
+    ["http://u:{}@h:1/{}?r=a@b", "webhook+http://u:{}@h/{}/a@b", "postgresql://u:a/{}@h/{}?user=a@b"],
+)
+def test_name_includes_the_address_before_a_later_at_sign(url: str) -> None:
+    pairs = ("secret", "x"), ("changed", "x"), ("secret", "y")
+    name, same, other = (endpoints.name_for("t", url.format(*pair)) for pair in pairs)
+    assert name == same != other
+
+
+def test_url_with_at_sign_resumes_from_its_shorter_name(cluster, caplog) -> None:
+    cluster.create_topic("t", partitions=2)
+    with cluster.consumer(group_id=f"connect-{endpoints.name_for('t', 'http://b')}") as consumer:
+        consumer.assign([("t", 1)])
+        consumer.commit({("t", 1): 0})
+    name = endpoints.name_in(cluster, "t", "http://h/i?r=a@b")
+    assert cluster.consumer_group(f"connect-{name}").offsets() and "resumes from" in caplog.text
