@@ -100,6 +100,9 @@ class Admin(Protocol):
 
     def listen(self, host: str, port: int, options: dict[str, Any]) -> Listener: ...
 
+    def scram_credentials(self) -> Mapping[tuple[str, str], Any]:
+        """Return the stored credentials by user and mechanism."""
+
     def client_quotas(self) -> Quotas: ...
 
     def alter_client_quotas(

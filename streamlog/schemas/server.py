@@ -13,7 +13,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from streamlog.client.cluster.internals import before_closing, runtime_of
+from streamlog.client.cluster.internals import admin_of, before_closing, runtime_of
 from streamlog.errors import ListenerError, ReadOnlyError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.schemas import SchemaRegistryError
 from streamlog.runtime import ERROR, Logger
@@ -44,7 +44,9 @@ def serve(
     if users is not None:
         from streamlog.wire.security.users import Users
 
-        accepts = Users(users, runtime_of(registry.cluster).random).accepts
+        accepts = Users(
+            users, runtime_of(registry.cluster).random, lambda: admin_of(registry.cluster).scram_credentials()
+        ).accepts
     registry.subjects()  # fail now if the cluster is closed
     server = HttpServer(
         Application(registry, accepts, is_loopback(host)),
@@ -115,9 +117,12 @@ class Application:
 def _credentials(header: str) -> tuple[str, str]:
     scheme, _, encoded = header.partition(" ")
     try:
-        name, _, password = b64decode(encoded).decode().partition(":")
+        text = b64decode(encoded).decode()
+    except UnicodeDecodeError as error:  # RFC 7617 leaves the encoding open, and many clients use Latin-1
+        text = error.object.decode("latin-1")
     except ValueError:
         return "", ""
+    name, _, password = text.partition(":")
     return (name, password) if scheme.lower() == "basic" else ("", "")
 
 

@@ -218,6 +218,9 @@ class KafkaAdmin:
             "already accepts Kafka clients", f"set their bootstrap.servers to {self._connection.servers}"
         )
 
+    def scram_credentials(self) -> Mapping[tuple[str, str], Any]:
+        return {}  # Kafka does not reveal them
+
     def client_quotas(self) -> NoReturn:
         self._unsupported("cannot report quotas through librdkafka", "use kafka-configs.sh --describe")
 

@@ -154,6 +154,9 @@ class LocalAdmin(DirectoryAdmin):
         listener: Listener = import_module(LISTENER).listen(self._backend, host, port, options)
         return listener
 
+    def scram_credentials(self) -> Mapping[tuple[str, str], Any]:
+        return self._backend.metadata.image.scram_credentials
+
     def client_quotas(self) -> Quotas:
         return {entity: dict(limits) for entity, limits in self._backend.metadata.image.client_quotas.items()}
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NoReturn, cast
+from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 import msgspec
 
@@ -16,7 +16,7 @@ from streamlog.cluster.readonly.reader import ClusterReader
 from streamlog.config import ConsumerConfig, ProducerConfig
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from streamlog.client.admin import Quotas
     from streamlog.cluster.readonly.opened_reader import OpenedReader
@@ -31,6 +31,9 @@ class StoredAdmin(DirectoryAdmin):
         from streamlog.cluster.remote_clients.serving_clients import cluster_id
 
         return self._backend.with_stores(lambda stores: cluster_id(stores.metadata))
+
+    def scram_credentials(self) -> Mapping[tuple[str, str], Any]:
+        return self._backend.image().scram_credentials
 
     def client_quotas(self) -> Quotas:
         return {entity: dict(limits) for entity, limits in self._backend.image().client_quotas.items()}
