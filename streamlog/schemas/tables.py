@@ -19,7 +19,16 @@ from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
 from streamlog.schemas.registry import Registry
-from streamlog.values.shapes import Convert, Field, TypeShape, conversion, either, may_be_versions, widened
+from streamlog.values.shapes import (
+    Convert,
+    Field,
+    TypeShape,
+    conversion,
+    either,
+    may_be_versions,
+    widened,
+    without_deferred,
+)
 from streamlog.values.spellings import NOT_HELD, first_held, respelling
 from streamlog.values.versions import linked_versions, may_lose_data
 
@@ -139,13 +148,15 @@ def key_shapes(
             with suppress(SchemaNotFoundError):
                 schema = registry.get(subject, version, deleted=True)
                 shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
+                shape = without_deferred(shape)
                 if not any(
                     shape == old and (at >= first_version or version < first_version) for at, old in history
                 ):
                     history.append((version, shape))
     written = [shape for _, shape in history]
-    written += [codec.shape] * (codec.shape not in written)
-    own = linked_versions(written, shares_defaults=True)[written.index(codec.shape)]
+    own = without_deferred(codec.shape)  # their conversion is not reversible, which respelling requires
+    written += [own] * (own not in written)
+    own = linked_versions(written, shares_defaults=True)[written.index(own)]
     pairs = zip(history, linked_versions(written), strict=False)
     shapes = linked_versions((shape for (at, _), shape in pairs if at >= first_version), shares_defaults=True)
     shapes = [shape for shape in shapes if may_be_versions(shape, own)]

@@ -30,10 +30,6 @@ from streamlog.values.times import EPOCH, date_of, time_of, timestamp_of
 
 Convert = Callable[[Any], Any]
 
-FIELDS_MAX: Final = 10_000
-"""The number of fields after which nested records become `any`. Reused types can multiply them."""
-DEPTH_MAX: Final = 32
-"""The nesting of records after which they become `any`."""
 _encode: Final = ENCODER.encode
 decode_exactly: Final = DECODER.decode
 
@@ -136,9 +132,23 @@ class TypeShape(msgspec.Struct, frozen=True, dict=True):
 ANY: Final = TypeShape("any")
 
 
+class Deferred(TypeShape, frozen=True, kw_only=True):
+    """A recursive or oversized type. Its kind is `any`, but its values are still converted between versions."""
+
+    expand: Callable[[], TypeShape]
+    """Returns one level of the type, in which the records are deferred again."""
+    is_sparse: bool = False
+    """Whether values may omit fields and have undeclared ones, as in JSON."""
+
+
+def without_deferred(shape: TypeShape) -> TypeShape:
+    """Replace the deferred types within a shape with plain `any`."""
+    return shape.mapped(lambda part: ANY if isinstance(part, Deferred) else part)
+
+
 def without_symbols(shape: TypeShape) -> TypeShape:
-    """Replace the enums within a shape with plain strings."""
-    return shape.mapped(lambda part: replace(part, symbols=()))
+    """Replace the enums within a shape with plain strings, and deferred types, which may have some, with `any`."""
+    return without_deferred(shape).mapped(lambda part: replace(part, symbols=()))
 
 
 def either(shapes: Iterable[TypeShape]) -> TypeShape:
@@ -287,6 +297,8 @@ def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
         return str
     if source == target and not source.contains("uuid"):
         return None
+    if isinstance(source, Deferred) or isinstance(target, Deferred):
+        return _DeferredConversion(source, target)
     if source.kind == target.kind == "record":
         readers = [(field.name, field_reader(source, field)) for field in target.fields]
         return lambda value: _like(value, {name: read(value) for name, read in readers})
@@ -305,6 +317,60 @@ def conversion(source: TypeShape, target: TypeShape) -> Convert | None:
     ):
         convert = _by_number(source, target)
     return convert and _lenient(convert)
+
+
+class _DeferredConversion:
+    """Converts values of any depth without recursion. Fields that the target lacks are kept, as `any` holds them."""
+
+    def __init__(self, source: TypeShape, target: TypeShape) -> None:
+        self._source, self._target = source, target
+        self._is_sparse = any(isinstance(side, Deferred) and side.is_sparse for side in (source, target))
+        self._expansions: dict[object, TypeShape] = {}
+        self._pairs: dict[tuple[int, int], list[tuple[Field | None, Field]]] = {}
+
+    def __call__(self, value: Any) -> Any:
+        result = [value]
+        pending: list[tuple[Any, Any, TypeShape, TypeShape]] = [(result, 0, self._source, self._target)]
+        while pending:
+            parent, key, source, target = pending.pop()
+            if (value := parent[key]) is None:
+                continue
+            source, target = self._expanded(source), self._expanded(target)
+            if source.kind == target.kind == "record":
+                parent[key] = (
+                    self._record(value, source, target, pending) if isinstance(value, dict) else value
+                )
+            elif source.element and target.element and isinstance(value, (list, dict)):
+                parent[key] = items = value.copy()
+                keys = items if isinstance(items, dict) else range(len(items))
+                pending += [(items, each, source.element, target.element) for each in keys]
+            elif convert := conversion(source, target):
+                parent[key] = convert(value)
+        return result[0]
+
+    def _expanded(self, shape: TypeShape) -> TypeShape:
+        if not isinstance(shape, Deferred):
+            return shape
+        return self._expansions.get(shape.expand) or self._expansions.setdefault(shape.expand, shape.expand())
+
+    def _record(self, value: dict[str, Any], source: TypeShape, target: TypeShape, pending: list[Any]) -> Any:
+        """Rename and add a record's fields, and append those that remain to be converted to `pending`."""
+        if (key := (id(source), id(target))) not in self._pairs:
+            self._pairs[key] = [(source.counterpart(field), field) for field in target.fields]
+        record, others = _like(value, dict(value) if self._is_sparse else {}), dict(value)
+        for old, new in self._pairs[key]:
+            if old is not None and old.name in value:
+                others.pop(old.name, None)
+                if old.message and new.shape.kind == "array" != old.shape.kind:
+                    record[new.name] = field_reader(source, new)(value)
+                else:
+                    record[new.name] = value[old.name]
+                    pending.append((record, new.name, old.shape, new.shape))
+            elif new.default is not None or not self._is_sparse:
+                record.setdefault(new.name, source.default_of(new))
+        for name, item in others.items():
+            record.setdefault(name, item)
+        return record
 
 
 def _like(record: dict[str, Any], fields: dict[str, Any]) -> dict[str, Any]:
@@ -394,6 +460,8 @@ def from_json(shape: TypeShape, is_lenient: bool = False) -> Convert | None:
 
 def with_defaults(shape: TypeShape) -> Convert | None:
     """Return the function that adds the defaults of the properties that JSON objects omit, if there are any."""
+    if isinstance(shape, Deferred):
+        return _DeferredConversion(shape, shape)
     if shape.element is not None:
         return _each(shape.kind, with_defaults(shape.element))
     defaults = {field.name: field.default for field in shape.fields if field.default is not None}

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import reduce
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from streamlog.values.shapes import Field, TypeShape, conversion, widened
+from streamlog.values.shapes import Deferred, Field, TypeShape, conversion, widened
 
 
 def linked_versions(shapes: Iterable[TypeShape], shares_defaults: bool = False) -> list[TypeShape]:
@@ -26,6 +28,19 @@ def _linked_in_turn(shapes: Iterable[TypeShape], shares_defaults: bool) -> Itera
         yield shape
 
 
+class _History(NamedTuple):
+    """Expands a deferred type and links it to its other versions, of which the nearest comes first."""
+
+    versions: tuple[Callable[[], TypeShape], ...]
+
+    def __call__(self) -> TypeShape:
+        return reduce(linked, (expand() for expand in self.versions))
+
+
+def _versions_of(shape: Deferred) -> tuple[Callable[[], TypeShape], ...]:
+    return shape.expand.versions if isinstance(shape.expand, _History) else (shape.expand,)
+
+
 def linked(shape: TypeShape, other: TypeShape, shares_defaults: bool = False) -> TypeShape:
     """Add the names that another version has for a shape's fields, and for the enum numbers that it lacks."""
     if shape == other:
@@ -33,6 +48,10 @@ def linked(shape: TypeShape, other: TypeShape, shares_defaults: bool = False) ->
     if shape.element is not None:
         return replace(shape, element=linked(shape.element, other.element or other, shares_defaults))
     other = other.element or other
+    if isinstance(shape, Deferred) and isinstance(other, Deferred):
+        return replace(
+            shape, expand=_History(tuple(dict.fromkeys(_versions_of(shape) + _versions_of(other))))
+        )
     if shape.symbols:
         names = {name for _, name in shape.symbols}
         symbols = {number: name for number, name in other.symbols if name not in names} | dict(shape.symbols)
@@ -56,6 +75,8 @@ def linked(shape: TypeShape, other: TypeShape, shares_defaults: bool = False) ->
 
 def numbered_like(shape: TypeShape, model: TypeShape) -> TypeShape:
     """Return a shape with the same types, whose Protobuf names have the numbers that they have in `model`."""
+    if isinstance(shape, Deferred) and isinstance(model, Deferred):
+        return model
     fields = [
         replace(field, shape=numbered_like(field.shape, same.shape), number=same.number)
         if (same := model.field_named(field.name)) and field.message and same.message == field.message

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from decimal import Decimal
-from functools import cached_property
+from functools import cached_property, partial
 from io import BytesIO
 from itertools import repeat
 from typing import Any, Final
@@ -36,11 +36,12 @@ from streamlog.schemas.formats.avro_names import (
     resolved,
 )
 from streamlog.schemas.formats.avro_values import Checkers, JsonCheckers, scalar_shape
+from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.frames import varint
 from streamlog.values.branches import with_branches
 from streamlog.values.numbers import decimal_from_bytes
-from streamlog.values.shapes import ANY, DEPTH_MAX, FIELDS_MAX, Convert, Field, Misfit, TypeShape, either
+from streamlog.values.shapes import Convert, Field, Misfit, TypeShape, either
 
 _MARKER: Final = SystemRandom().getrandbits(64).to_bytes(8, "big")
 _OWN_NAME: Final = f"marker_{_MARKER.hex()}"
@@ -313,26 +314,24 @@ class AvroSchema(Parsed, Codec):
 
     @cached_property
     def shape(self) -> TypeShape:
-        return self._shape(self.root, (), [FIELDS_MAX])
+        return self._shape(self.root, Expansion().nested)
 
-    def _shape(self, node: Any, enclosing: tuple[str, ...], budget: list[int]) -> TypeShape:
+    def _shape(self, node: Any, nested: Nested) -> TypeShape:
         if isinstance(node, list):
-            return either(self._shape(branch, enclosing, budget) for branch in node if branch != "null")
+            return either(self._shape(branch, nested) for branch in node if branch != "null")
         definition = definition_of(node, self.named)
         kind = definition["type"]
         if kind in ("array", "map"):
-            return TypeShape(
-                kind, self._shape(definition["items" if kind == "array" else "values"], enclosing, budget)
-            )
+            return TypeShape(kind, self._shape(definition["items" if kind == "array" else "values"], nested))
         if kind != "record":
             return scalar_shape(definition)
-        if node in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
-            return ANY
-        budget[0] -= len(definition["fields"])
+        return nested(node, len(definition["fields"]), partial(self._record_shape, definition))
+
+    def _record_shape(self, definition: dict[str, Any], nested: Nested) -> TypeShape:
         fields = [
             Field(
                 field["name"],
-                self._shape(field["type"], (*enclosing, node), budget),
+                self._shape(field["type"], nested),
                 str(default) if isinstance(default := self._default(field), UUID) else default,
                 isinstance(field["type"], list) and "null" in field["type"],
                 tuple(field.get("aliases", ())),

@@ -7,13 +7,13 @@ in confluentinc/schema-registry). The specification says to ignore an invalid lo
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import log10
 from typing import Any, Final
 
 from fastavro.read import LOGICAL_READERS
 from fastavro.write import LOGICAL_WRITERS
 
 from streamlog.schemas.formats.avro_names import CHILD, NAME
+from streamlog.schemas.formats.avro_values import has_valid_digits
 
 _ESCAPED: Final = "streamlog-escaped"
 """The logical type of an enum in which the symbols that are not valid names have been replaced."""
@@ -38,13 +38,7 @@ def without_invalid_decimals(node: Any) -> Any:
     """Replace each decimal that has an invalid precision or scale with its underlying type."""
 
     def change(definition: dict[str, Any]) -> dict[str, Any]:
-        if definition.get("logicalType") != "decimal":
-            return definition
-        precision, scale = definition.get("precision"), definition.get("scale", 0)
-        is_valid = type(precision) is int and type(scale) is int and 0 <= scale <= precision and precision > 0
-        if is_valid and (
-            definition["type"] != "fixed" or precision <= log10(2) * (8 * definition["size"] - 1)
-        ):
+        if definition.get("logicalType") != "decimal" or has_valid_digits(definition):
             return definition
         return {key: value for key, value in definition.items() if key != "logicalType"}
 

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Context, Decimal
 from enum import Enum
+from math import log10
 from numbers import Integral, Real
 from typing import Any, Final
 from uuid import UUID
@@ -175,14 +176,19 @@ _LOGICAL: Final[dict[tuple[str, str], tuple[str, Any, Convert]]] = {
 }
 
 
+def has_valid_digits(definition: dict[str, Any]) -> bool:
+    """Return whether the specification allows a decimal's precision and scale."""
+    precision, scale = definition.get("precision"), definition.get("scale", 0)
+    if type(precision) is not int or type(scale) is not int or not 0 <= scale <= precision or not precision:
+        return False
+    return bool(definition["type"] != "fixed" or precision <= log10(2) * (8 * definition["size"] - 1))
+
+
 def is_decimal(definition: dict[str, Any]) -> bool:
     """Return whether a type is a valid decimal. The specification says to ignore invalid logical types."""
-    precision, scale = definition.get("precision"), definition.get("scale", 0)
     if definition.get("logicalType") != "decimal" or definition["type"] not in ("bytes", "fixed"):
         return False
-    return (
-        type(precision) is int and type(scale) is int and 0 <= scale <= precision and 0 < precision <= 1_000
-    )
+    return has_valid_digits(definition) and definition["precision"] <= 1_000
 
 
 _KINDS: Final = {"float": "double", "enum": "string", "fixed": "bytes", "null": "any"}
@@ -410,7 +416,7 @@ class JsonCheckers(Checkers):
                 return "string", value  # many words are also valid base64
             return check(float(value) if has_floats and isinstance(value, Decimal) else value)
 
-        return check_union
+        return check_union if has_floats or (has_text and has_bytes) else check
 
 
 def _array(check: Convert) -> Convert:
@@ -419,7 +425,8 @@ def _array(check: Convert) -> Convert:
             raise unexpected("a list", value)
         checked: list[Any] = []
         try:
-            checked.extend(map(check, value))
+            for item in value:  # `extend` would count towards the recursion limit at each level
+                checked.append(check(item))
         except Misfit as error:
             raise error.within(len(checked)) from None
         return checked

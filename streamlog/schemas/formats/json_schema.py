@@ -6,7 +6,7 @@ A schema without `$schema` follows draft 7, as in Confluent's registry.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from typing import Any, Final
 
 import msgspec
@@ -16,14 +16,13 @@ from referencing.jsonschema import DRAFT7, specification_with
 
 from streamlog.errors.schemas import InvalidSchemaError
 from streamlog.files.json_numbers import LOSSLESS
+from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.json_evolution import Comparison
+from streamlog.schemas.formats.json_keywords import OF_NAMED_SCHEMAS, for_validation
 from streamlog.schemas.formats.parsed import Codec, Dependencies, Parsed, dumped, loaded
 from streamlog.schemas.instances import fields_of_instance, has_fields
 from streamlog.values.foreign_types import encode_hook
 from streamlog.values.shapes import (
-    ANY,
-    DEPTH_MAX,
-    FIELDS_MAX,
     Convert,
     Field,
     Misfit,
@@ -43,9 +42,6 @@ _OF_SCHEMAS: Final = (
     *("additionalProperties", "additionalItems", "unevaluatedProperties", "unevaluatedItems", "items"),
     *("prefixItems", "contains", "propertyNames", "not", "if", "then", "else", "allOf", "anyOf", "oneOf"),
 )
-_OF_NAMED_SCHEMAS: Final = (
-    *("properties", "patternProperties", "dependentSchemas", "dependencies", "definitions", "$defs"),
-)
 _CONSTRAINTS: Final = (
     *("required", "minimum", "maximum", "exclusiveMinimum", "exclusiveMaximum", "multipleOf", "pattern"),
     *("minLength", "maxLength", "minItems", "maxItems", "uniqueItems", "description", "examples", "$comment"),
@@ -64,7 +60,7 @@ def _is_about_constraint(error: exceptions.ValidationError) -> bool:
     path = list(error.absolute_path)
     if error.context:  # one of several alternatives, such as a schema or a list of schemas for "items"
         return any(map(_is_about_constraint, error.context))
-    is_name = len(path) > 1 and path[-2] in _OF_NAMED_SCHEMAS
+    is_name = len(path) > 1 and path[-2] in OF_NAMED_SCHEMAS
     return error.validator == "format" or (bool(path) and path[-1] in _CONSTRAINTS and not is_name)
 
 
@@ -96,11 +92,14 @@ class JsonSchema(Parsed, Codec):
         self.targets: dict[int, Any] = {}
         self._expanded: dict[int, list[dict[str, Any]]] = {}
         self._link(self.root, registry.resolver_with_root(self._resource(self.root)), set())
-        self._validator = kind(self.root, registry=registry)
+        adapted = [(name, self._resource(for_validation(other.contents))) for name, other in others]
+        self._validator = kind(for_validation(self.root), registry=Registry().with_resources(adapted))
 
     def _check_keywords(self, kind: Any) -> None:
         """Raise InvalidSchemaError if a keyword that describes the structure of the values is invalid."""
-        for error in kind(kind.META_SCHEMA, format_checker=kind.FORMAT_CHECKER).iter_errors(self.root):
+        for error in kind(kind.META_SCHEMA, format_checker=kind.FORMAT_CHECKER).iter_errors(
+            for_validation(self.root)
+        ):
             problem = f"{error.message:.200} at {error.json_path}"
             if not _is_about_constraint(error):
                 raise _invalid(problem)
@@ -195,7 +194,7 @@ class JsonSchema(Parsed, Codec):
 
     @cached_property
     def shape(self) -> TypeShape:
-        return self._shape(self.root, (), [FIELDS_MAX])
+        return self._shape(self.root, Expansion(is_sparse=True).nested)
 
     def _alternatives(self, node: Any, depth: int = 0) -> list[dict[str, Any]]:
         """Expand references and unions into schemas that each have at most one type."""
@@ -220,33 +219,31 @@ class JsonSchema(Parsed, Codec):
             self._expanded.setdefault(id(node), found or [{}])
         return self._expanded[id(node)]
 
-    def _shape(self, node: Any, enclosing: tuple[int, ...], budget: list[int]) -> TypeShape:
+    def _shape(self, node: Any, nested: Nested) -> TypeShape:
         alternatives = [
             alternative for alternative in self._alternatives(node) if alternative.get("type") != "null"
         ]
-        shapes = [self._shape_of_type(alternative, enclosing, budget) for alternative in alternatives]
+        shapes = [self._shape_of_type(alternative, nested) for alternative in alternatives]
         kinds = {shape.kind for shape in shapes}
         if len(kinds) > 1 and kinds <= {"long", "double", "decimal"}:
             return TypeShape("decimal" if "decimal" in kinds else "double")
         return either(shapes)
 
-    def _shape_of_type(
-        self, node: dict[str, Any], enclosing: tuple[int, ...], budget: list[int]
-    ) -> TypeShape:
+    def _shape_of_type(self, node: dict[str, Any], nested: Nested) -> TypeShape:
         name = node.get("type") or ("object" if "properties" in node else None)
         if name not in ("object", "array"):
             self.has_text_decimals |= name == "string" and node.get("format") == "decimal"
             return _scalar(node, name)
         properties = node.get("properties") if name == "object" else None
         child = properties or node.get("additionalProperties" if name == "object" else "items")
-        if id(child) in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
-            return ANY
-        enclosing = (*enclosing, id(child)) if isinstance(child, dict) else enclosing
-        budget[0] -= len(properties or "1")
-        if not properties:
-            return TypeShape("map" if name == "object" else "array", self._shape(child, enclosing, budget))
+        if properties:
+            return nested(id(child), len(properties), partial(self._record_shape, properties))
+        kind = "map" if name == "object" else "array"
+        return nested((kind, id(child)), 1, lambda inner: TypeShape(kind, self._shape(child, inner)))
+
+    def _record_shape(self, properties: dict[str, Any], nested: Nested) -> TypeShape:
         fields = [
-            self._field(key, subschema, self._shape(subschema, enclosing, budget))
+            self._field(key, subschema, self._shape(subschema, nested))
             for key, subschema in properties.items()
         ]
         return TypeShape("record", fields=tuple(fields))
@@ -317,7 +314,7 @@ def _scalar(node: dict[str, Any], name: Any) -> TypeShape:
 def _children(node: dict[str, Any]) -> Iterator[dict[str, Any]]:
     """Yield the schemas that are directly inside a schema."""
     for keyword, value in node.items():
-        if keyword in _OF_NAMED_SCHEMAS and isinstance(value, dict):
+        if keyword in OF_NAMED_SCHEMAS and isinstance(value, dict):
             yield from (subschema for subschema in value.values() if isinstance(subschema, dict))
         elif keyword in _OF_SCHEMAS:
             yield from (

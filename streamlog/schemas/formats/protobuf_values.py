@@ -19,12 +19,10 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 
 from streamlog.errors.wording import closest
+from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.parsed import Codec
 from streamlog.values.numbers import PRECISION_MAX, decimal_from_bytes
 from streamlog.values.shapes import (
-    ANY,
-    DEPTH_MAX,
-    FIELDS_MAX,
     Convert,
     Field,
     Misfit,
@@ -196,21 +194,22 @@ class MessageCodec(Codec):
 
     @cached_property
     def shape(self) -> TypeShape:
-        return self._shape(self.descriptor, (), [FIELDS_MAX])
+        return self._shape(self.descriptor, Expansion().nested)
 
-    def _shape(self, descriptor: Any, enclosing: tuple[str, ...], budget: list[int]) -> TypeShape:
+    def _shape(self, descriptor: Any, nested: Nested) -> TypeShape:
         name = descriptor.full_name
         if name in _WELL_KNOWN:
             return TypeShape(_WELL_KNOWN[name].kind)
-        if name in enclosing or len(enclosing) >= DEPTH_MAX or budget[0] <= 0:
-            return ANY
-        budget[0] -= len(descriptor.fields)
+        return nested(name, len(descriptor.fields), partial(self._record_shape, descriptor))
+
+    def _record_shape(self, descriptor: Any, nested: Nested) -> TypeShape:
+        name = descriptor.full_name
         defaults = self._reader(descriptor)(message_factory.GetMessageClass(descriptor)())
         fields = []
         for field in descriptor.fields:
             element = field.message_type.fields_by_name["value"] if is_map(field) else field
             if element.message_type is not None:
-                shape = self._shape(element.message_type, (*enclosing, name), budget)
+                shape = self._shape(element.message_type, nested)
             elif element.enum_type is not None:
                 shape = TypeShape("string", symbols=tuple(sorted(_enum_names(element).items())))
             else:

@@ -30,7 +30,7 @@ AVRO = {
     "decimal": (record(ID, field("a", decimal(2, 5))), b"\2x", {"a": b"x"}),
 }
 JSON = {
-    "java pattern": properties(pattern="\\p{L}+"),
+    "java pattern": properties(pattern="\\p{javaLowerCase}+"),
     "draft 4": properties(minimum=0, exclusiveMinimum=True),
     "draft 3": properties(required=True),
     "url": properties(**{"$ref": "urn:elsewhere"}),
