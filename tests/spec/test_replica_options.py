@@ -43,6 +43,7 @@ def test_fetch_wait_max_ms_is_at_most_the_lag_time() -> None:
 
 
 @SEEDS
+@pytest.mark.exclusive("an owner runs the pending fetches whenever it serves a guest")
 def test_fetch_waits_for_fetch_min_bytes(seed: int) -> None:
     """It waits for at most `replica.fetch.wait.max.ms`."""
     with replicated(
@@ -58,6 +59,12 @@ def test_fetch_waits_for_fetch_min_bytes(seed: int) -> None:
         replicas.post(b"x" * 6_000, acks=1)
         replicas.sleep(0.1)
         assert replicas.end(1) == 2
+        for end in (2, 3):  # A caller's fetch does not shorten the next wait.
+            replicas.sleep(5)
+            replicas.post(b"little", acks=1)
+            replicas.sleep(1)
+            assert replicas.end(1) == end
+            replicas.cluster._backend.peers.fetch_scheduler.fetch_until(bool, bool)
 
 
 @SEEDS

@@ -422,6 +422,8 @@ class ReplicaFetcher:
                 break
             if not self.run_once():
                 break
+        if not self.marks:  # A caller may have run the fetch that was waiting for more data.
+            self._min_bytes_since_ms = None
         return self._next_ms()
 
     def _waits_for_min_bytes(self) -> bool:
