@@ -522,8 +522,11 @@ async def test_a_thousand_idle_consumers_need_few_threads() -> None:
         before = threading.active_count()
         consumers = [cluster.consumer() for _ in range(1_000)]
         await asyncio.gather(*[consumer.assign([TP]) for consumer in consumers])
-        polls = [asyncio.ensure_future(consumer.poll(25)) for consumer in consumers]
-        await until(lambda: all(map(is_parked, consumers)))
+        polls = [asyncio.ensure_future(consumer.poll(120)) for consumer in consumers]
+        for (
+            consumer
+        ) in consumers:  # A guest's polls wake periodically, so they are rarely all parked together.
+            await until(lambda consumer=consumer: is_parked(consumer))
         assert threading.active_count() <= before + THREADS_MAX
         async with cluster.producer() as producer:
             await producer.send("orders", b"1")

@@ -194,7 +194,8 @@ def test_acknowledged_records_are_never_missing_after_a_failover(ask: Any, answe
         replicas.crash(0)
         leader = replicas.partition.leader
         assert replicas.high_watermark(leader) < 3, "it has heard already: nothing is shown"
-        assert " unavailable " in repr(replicas.partition), "which does not wait"
+        # `repr` does not wait. A guest computes the high watermark from the replicas' stores.
+        assert (" unavailable " if replicas.cluster.is_owner else " [0, 3) ") in repr(replicas.partition)
         assert ask(replicas) == answer
 
 

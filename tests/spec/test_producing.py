@@ -19,6 +19,7 @@ from streamlog.errors import (
     RecordTooLargeError,
 )
 from tests.busy_broker import busy_broker
+from tests.waiting import until
 
 
 @pytest.fixture
@@ -126,6 +127,8 @@ def test_full_batch_is_sent_immediately(cluster: Cluster, topic: Topic) -> None:
         producer.send("t", b"x" * 60, partition=0)
         assert topic[0].high_watermark == 0
         producer.send("t", b"x" * 60, partition=0)
+        if not cluster.is_owner:  # A guest does not wait for the owner to write the batch.
+            until(lambda: topic[0].high_watermark)
         assert topic[0].high_watermark == 2
 
 
