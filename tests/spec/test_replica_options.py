@@ -49,6 +49,8 @@ def test_fetch_waits_for_fetch_min_bytes(seed: int) -> None:
     with replicated(
         seed, brokers=2, replica_fetch_min_bytes=5_000, replica_fetch_wait_max_ms=2_000
     ) as replicas:
+        replicas.sleep(0.1)  # The first fetch is now waiting. A caller runs it, which ends that wait.
+        replicas.cluster._backend.peers.fetch_scheduler.fetch_until(bool, bool)
         replicas.sleep(5)
         replicas.post(b"little", acks=1)
         replicas.sleep(1.5)
@@ -59,12 +61,6 @@ def test_fetch_waits_for_fetch_min_bytes(seed: int) -> None:
         replicas.post(b"x" * 6_000, acks=1)
         replicas.sleep(0.1)
         assert replicas.end(1) == 2
-        for end in (2, 3):  # A caller's fetch does not shorten the next wait.
-            replicas.sleep(5)
-            replicas.post(b"little", acks=1)
-            replicas.sleep(1)
-            assert replicas.end(1) == end
-            replicas.cluster._backend.peers.fetch_scheduler.fetch_until(bool, bool)
 
 
 @SEEDS
