@@ -55,18 +55,36 @@ def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None) 
     return Change(entry.record, target, DELETE, row, key)
 
 
-def net_changes(changes: list[Change]) -> list[Change] | None:
-    """Return the last change to each row, grouped by table so that a few statements can apply them.
+def orders_to_try(changes: list[Change]) -> list[list[Change]]:
+    """Return the sequences that can apply the changes. A later one is for when rows conflict in the first.
+
+    Triggers see each change in its order. A conflict may only reorder their writes, except with change data
+    capture, whose last resort would skip the triggers altogether.
+    """
+    net = _net_changes(changes)
+    if net is None:
+        return [changes]
+    observed = [change for change in changes if change.target.triggers.exist]
+    if not observed:
+        return [net, changes]
+    writes = {id(change) for change in net if change.operation != DELETE}
+    may_reorder = all(id(change) in writes or is_captured(change.record) for change in observed)
+    return [changes, net] if may_reorder else [changes]
+
+
+def _net_changes(changes: list[Change]) -> list[Change] | None:
+    """Return the changes that no later one replaces, grouped by table so that a few statements can apply them.
 
     Truncations come first, then writes with referenced rows before referencing ones, then deletes in the
     opposite order. Returns `None` if only the original order gives the right result.
     """
     truncations: dict[Target, Change] = {}
-    latest: dict[Target, dict[object, Change]] = defaultdict(dict)
+    latest: dict[Target, dict[int, Change]] = defaultdict(dict)
+    last_index: dict[Target, dict[object, int]] = defaultdict(dict)
     has_cascaded = False  # change data capture has its own records for cascaded changes
     inserted = {change.target for change in changes if change.operation == INSERT}
-    for change in changes:
-        rows = latest[change.target]
+    for index, change in enumerate(changes):
+        rows, indexes = latest[change.target], last_index[change.target]
         if change.operation == DELETE:
             has_cascaded = has_cascaded or (change.target.deletes_cascade and not is_captured(change.record))
         elif change.operation == MOVE or (has_cascaded and change.target.foreign_keys):
@@ -75,15 +93,16 @@ def net_changes(changes: list[Change]) -> list[Change] | None:
             truncations[change.target] = change
             rows.clear()
         elif change.key is None:
-            rows[object()] = change
+            rows[index] = change
         elif change.target in inserted:  # the database may generate this key for another row
             return None
         else:
-            previous = rows.pop(change.key, None)  # keep the order of the last changes
-            combined = change if previous is None else _combined(previous, change)
-            if combined is None:
-                return None
-            rows[change.key] = combined
+            if (previous := rows.get(indexes.get(change.key, -1))) is not None:
+                if _replaces(change, previous):
+                    del rows[indexes[change.key]]
+                elif previous.operation == DELETE or _referenced_tables(change.target, [change.target]):
+                    return None  # the two changes might be swapped
+            rows[index], indexes[change.key] = change, index
     targets = _referenced_first(latest, lambda target: _referenced_tables(target, latest))
     writes: list[Change] = []
     deletes: list[Change] = []
@@ -126,22 +145,18 @@ def runs(changes: list[Change]) -> Iterator[list[Change]]:
         yield run
 
 
-def _combined(previous: Change, change: Change) -> Change | None:
-    """Return one change with the effect of two changes to a row, or `None` if there is no such change."""
-    if change.operation == UPDATE:
-        return msgspec.structs.replace(previous, record=change.record, row={**previous.row, **change.row})
-    if change.operation == DELETE:
-        return change
-    target = change.target
-    omitted = [name for name in target.defaulted if name not in change.row]
+def _replaces(change: Change, previous: Change) -> bool:
+    """Return whether a change leaves no trace of the previous one to its row.
+
+    Two changes are never merged, because the result could pass a constraint that one of them violates.
+    """
+    if change.operation in (UPDATE, DELETE):
+        return change.operation == DELETE
+    omitted = [name for name in change.target.defaulted if name not in change.row]
     if previous.operation == DELETE:
         # The delete restores defaults and may cascade. Change data capture has records for cascaded changes.
-        may_cascade = target.is_referenced and not is_captured(previous.record)
-        return None if omitted or may_cascade else change
-    kept = {name: previous.row[name] for name in omitted if name in previous.row}
-    if kept and previous.operation == MERGE:  # it is rejected if the row does not exist
-        return None
-    return msgspec.structs.replace(change, row={**kept, **change.row}) if kept else change
+        return not omitted and (not change.target.is_referenced or is_captured(previous.record))
+    return previous.row.keys().isdisjoint(omitted)
 
 
 def _referenced_tables(target: Target, targets: Iterable[Target]) -> list[Target]:

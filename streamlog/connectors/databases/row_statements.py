@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any, Final
 
@@ -25,8 +25,8 @@ from streamlog.connectors.databases.row_changes import (
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 
-DELETES_MAX: Final = 500
-"""The maximum number of keys in one DELETE statement."""
+KEYS_MAX: Final = 500
+"""The maximum number of keys in one condition."""
 
 _Failure = tuple[Change, ValueError]
 
@@ -60,6 +60,8 @@ class RowWriter:
                     )
             elif operation == MERGE:
                 self._merge(target, [change.row for change in run])
+            elif operation == UPSERT and target.triggers.precede_insert:
+                self._update_or_upsert(target, [change.row for change in run])
             elif operation == DELETE:
                 self._delete(target, [change.row for change in run])
             else:
@@ -158,12 +160,8 @@ class RowWriter:
             return
         # PostgreSQL checks foreign keys at the end of the statement.
         if self._database.dialect == "postgresql" and not target.equality.casts:
-            columns = self._sa.tuple_(*(target.table.columns[name] for name in target.keys))
-            for start in range(0, len(rows), DELETES_MAX):
-                values = [
-                    tuple(row[name] for name in target.keys) for row in rows[start : start + DELETES_MAX]
-                ]
-                self._connection.execute(self._sa.delete(target.table).where(columns.in_(values)))
+            for condition in self._key_lists(target, rows):
+                self._connection.execute(self._sa.delete(target.table).where(condition))
             return
         parameters = [
             {f"streamlog_key_{index}": row[name] for index, name in enumerate(target.keys)} for row in rows
@@ -172,17 +170,29 @@ class RowWriter:
             self._sa.delete(target.table).where(*target.equality.matches({})), parameters
         )
 
+    def _key_lists(self, target: Target, rows: list[Fields]) -> Iterator[Any]:
+        """Yield conditions that together select the rows. The keys must need no cast or collation."""
+        columns = self._sa.tuple_(*(target.table.columns[name] for name in target.keys))
+        for start in range(0, len(rows), KEYS_MAX):
+            yield columns.in_(
+                [tuple(row[name] for name in target.keys) for row in rows[start : start + KEYS_MAX]]
+            )
+
+    def _exists(self, *conditions: Any) -> bool:
+        return bool(self._connection.scalar(self._sa.select(1).where(*conditions)))
+
     def _update(self, target: Target, conditions: list[Any], values: Fields) -> bool:
-        """Update the row that meets the conditions, and return whether it exists."""
-        if not values:
-            return bool(self._connection.scalar(self._sa.select(1).where(*conditions)))
-        return bool(
-            self._execute(target, self._sa.update(target.table).where(*conditions), [values]).rowcount
-        )
+        """Update the row that meets the conditions, and return whether it exists. A trigger may skip it."""
+        if (
+            values
+            and self._execute(target, self._sa.update(target.table).where(*conditions), [values]).rowcount
+        ):
+            return True
+        return (not values or target.triggers.exist) and self._exists(*conditions)
 
     def _require(self, target: Target, row: Fields) -> None:
         """Raise `ValueError` unless the table has a row with this key."""
-        if not self._update(target, target.equality.matches(row), {}):
+        if not self._exists(*target.equality.matches(row)):
             raise ValueError(f"the database generates another {', '.join(target.keys)} than the record has")
 
     def _execute(self, target: Target, statement: Any, rows: list[Fields]) -> Any:
@@ -230,11 +240,27 @@ class RowWriter:
         insert = _insert_statement(self._database, target)
         for row in rows:
             values = {name: row.get(name) for name in target.written_columns(row)}
-            same = [target.table.columns[name] == row[name] for name in target.identities & row.keys()]
-            if not self._update(target, target.equality.matches(row) + same, _settable(target, values)):
+            if not self._update(target, _same_row(target, row), _settable(target, values)):
                 self._execute(target, insert, [values])
             if target.computed_keys:
                 self._require(target, row)
+
+    def _update_or_upsert(self, target: Target, rows: list[Fields]) -> None:
+        """Keep existing rows away from a BEFORE INSERT trigger. It may still give a new row an existing key."""
+        can_list = self._database.dialect != "sqlite" and not target.equality.casts
+        if can_list and len(rows) > 1 and not any(map(self._exists, self._key_lists(target, rows))):
+            self._write(target, rows, is_upsert=True)
+            return
+        for row in rows:
+            values = {name: row.get(name) for name in target.written_columns(row) if name not in target.keys}
+            if not self._update(target, _same_row(target, row), _settable(target, values)):
+                self._write(target, [row], is_upsert=True)
+
+
+def _same_row(target: Target, row: Fields) -> list[Any]:
+    """Return the conditions that select the row with the same key and the same values in identity columns."""
+    same = [target.table.columns[name] == row[name] for name in target.identities & row.keys()]
+    return target.equality.matches(row) + same
 
 
 def _settable(target: Target, row: Fields) -> Fields:

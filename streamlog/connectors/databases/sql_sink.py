@@ -13,8 +13,8 @@ gets its default in a new row, and is set to NULL if it has none.
 Foreign keys and unique columns can make a batch fail in one order and succeed in another. The sink tries, each
 in its own transaction:
 
- 1. the last change to each row, with referenced rows first, which takes few statements;
- 2. every change in the order of the records;
+ 1. the changes that no later one replaces, with referenced rows first, which takes few statements;
+ 2. every change in the order of the records, which is tried first if a table has triggers;
  3. both again with more records, because a referenced row or the rest of a transaction may follow;
  4. for change data capture, both again without foreign key checks, which the source database has performed;
  5. the changes under savepoints, to identify the records that must be rejected.
@@ -34,7 +34,7 @@ from streamlog.connectors.databases.databases import Database, DependencyError, 
 from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
-from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, net_changes
+from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
 from streamlog.connectors.databases.table_definitions import TableDefinitions
@@ -337,7 +337,7 @@ class SqlSink:
         return True
 
     def _apply(self, changes: list[Change], positions: Mapping[str, int], is_checked: bool = True) -> None:
-        """Apply the net changes, or else all changes in order. Raise `ValueError` if one is rejected."""
+        """Apply the changes in an order without conflicts. Raise `ValueError` if one is rejected."""
 
         def attempt(ordered: list[Change]) -> None:
             with self._transaction(positions) as connection:
@@ -349,14 +349,14 @@ class SqlSink:
                     )
                 RowWriter(self._database, connection).apply(ordered)
 
-        net = net_changes(changes)
+        first, *others = orders_to_try(changes)
         try:
-            attempt(changes if net is None else net)
+            attempt(first)
         except RowConflictError as error:
-            if net is None:
+            if not others:
                 raise
             try:
-                attempt(changes)
+                attempt(others[0])
             except ValueError:
                 if isinstance(error, DependencyError):
                     raise error from None

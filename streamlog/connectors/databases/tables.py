@@ -30,6 +30,7 @@ from streamlog.connectors.databases.sqlite_keys import (
     untyped_spellings,
 )
 from streamlog.connectors.databases.table_names import TableName, stored_name
+from streamlog.connectors.databases.triggers import triggers_of
 from streamlog.errors import ConnectorError
 
 INFERRED: Final = "streamlog_inferred_types"
@@ -159,6 +160,7 @@ class Target:
             sa.text(_POSTGRESQL_WRITE_RULES), names
         )
         self.allows_upsert = not self.computed_keys and not has_rules  # a rule forbids ON CONFLICT
+        self.triggers = triggers_of(database, connection, names)
         self._prepare_columns(database, widened or {})
         self.has_quoted_keys = False
         kind = self.types[self.keys[0]] if len(self.keys) == 1 else None
@@ -294,7 +296,7 @@ class Target:
             str(column.name) for column in writable if not column.nullable and column.server_default is None
         }.difference(self._generated)
         """The columns without which a row cannot be inserted."""
-        is_loadable = self.allows_copy and (self.allows_upsert or not self.keys)
+        is_loadable = self.allows_copy and (not self.keys or (self.allows_upsert and not self.triggers.exist))
         self.shape = shape_of(sa, table, self.keys, self.converters) if is_loadable else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]

@@ -47,13 +47,20 @@ def dead_letters(cluster) -> list[Record]:
     return list(cluster.topic("letters")[0].read()) if "letters" in cluster.topics else []
 
 
-def send(cluster, topic: str, *records: tuple[bytes | None, object]) -> None:
+def send(cluster, topic: str, *records: tuple[bytes | None, object], partition: int | None = None) -> None:
     """Send keys and values. Values other than bytes and `None` are encoded as JSON."""
     cluster.create_topic(topic, exist_ok=True)
     with cluster.producer() as producer:
         for key, value in records:
             is_raw = value is None or isinstance(value, bytes)
-            producer.send(topic, value if is_raw else json.dumps(value).encode(), key)
+            producer.send(topic, value if is_raw else json.dumps(value).encode(), key, partition=partition)
+
+
+def send_in_order(cluster, *records: tuple[bytes | None, object]) -> None:
+    """Send keys and values to one of the two partitions of the topic `t`."""
+    if "t" not in cluster.topics:
+        cluster.create_topic("t", partitions=2)
+    send(cluster, "t", *records, partition=1)
 
 
 def export(

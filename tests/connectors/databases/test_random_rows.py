@@ -166,7 +166,4 @@ def test_random_records_give_the_rows_of_a_model(cluster, url: str, name: str, s
             for id, n in workload.rows.items()
         )
         letters = [letter.key for letter in dead_letters(cluster)]
-        if name == "trigger":  # a rejected row that a later record in its batch replaces is never written
-            assert letters and set(letters) <= set(workload.rejected)
-        else:
-            assert sorted(letters) == sorted(workload.rejected)
+        assert sorted(letters) == sorted(workload.rejected)

@@ -20,8 +20,10 @@ from tests.connectors.databases.helpers import (
     rejected,
     run,
     send,
+    send_in_order,
     send_records,
 )
+from tests.connectors.databases.test_batches import add_trigger
 from tests.integration.connectors.test_sql_servers import only_mariadb, only_postgresql, postgresql, url
 
 __all__ = ["cluster", "postgresql", "url"]
@@ -521,3 +523,14 @@ def test_table_with_a_rule_is_updated(cluster, url: str) -> None:
     send(cluster, "t", *((b"%d" % id, {"id": id, "n": 1}) for id in range(60)))  # enough for a bulk load
     export(cluster, url, "t")
     assert run(url, "SELECT sum(n), (SELECT id FROM audit) FROM t") == [(60, 7)]
+
+
+def test_insert_trigger_changes_only_new_rows(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, status TEXT)")
+    assign = "SET" if url.startswith("mysql") else ""
+    add_trigger(url, "BEFORE INSERT", f"{assign} NEW.status = 'new'; {assign} NEW.id = abs(NEW.id)")
+    if not assign:
+        add_trigger(url, "BEFORE UPDATE", "IF NEW = OLD THEN RETURN NULL; END IF")
+    send_in_order(cluster, *((key, {"status": "paid"}) for key in (b"1", b"1", b"1", b"-2", b"-2")))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, "paid"), (2, "new")]

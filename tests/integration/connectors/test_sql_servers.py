@@ -15,6 +15,7 @@ from streamlog.connectors.databases import query_source
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.connectors.databases import (
+    test_batches,
     test_column_types,
     test_query_source,
     test_random_rows,
@@ -30,6 +31,7 @@ __all__ = ["cluster"]
 globals().update(
     (name, test)
     for module in (
+        test_batches,
         test_column_types,
         test_query_source,
         test_random_rows,
