@@ -42,8 +42,8 @@ _BEYOND_PYTHON: Final = re.compile(
 )
 """The dates and timestamps that PostgreSQL has and `datetime` lacks."""
 _NAMED_ZONE: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]+ [A-Za-z][-+\w/]*")
-_UNCLEAR_BOUND: Final = re.compile(r"""[\[(,]\s*"?\s*(?!\d{4,}-\d\d-\d\d|[+-]?infinity)[^\s",\[\]()]""", re.I)
-"""A bound of a range that does not begin with an ISO 8601 date."""
+_RANGE_TYPE: Final = re.compile(r"(DATE|TS|TSTZ)(MULTI)?RANGE")
+_BOUND: Final = re.compile(r"[^,\[\](){}]+")
 _UUID: Final = re.compile(r"\{?([0-9a-fA-F]{4}-?){8}\}?")
 _DURATION: Final = re.compile(r"-?\d+:\d\d:\d\d(\.\d+)?")
 """PostgreSQL's times include 24:00:00, and MySQL's range from -838:59:59 to 838:59:59."""
@@ -79,6 +79,13 @@ def is_money(kind: Any) -> bool:
     return type(kind).__name__ == "MONEY"
 
 
+def without_domains(kind: Any) -> Any:
+    """Return the type underlying a PostgreSQL domain, or else `kind`."""
+    while hasattr(kind, "data_type"):
+        kind = kind.data_type
+    return kind
+
+
 class AnyValue:
     """The type of a SQLite column that holds strings as well as numbers: a widened one, or one such as `UUID`."""
 
@@ -95,6 +102,9 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
 
     The function raises `ValueError` if the column cannot hold the value.
     """
+    base = without_domains(kind)
+    if hasattr(base, "check_text"):  # see `truncating_types.py`
+        return lambda value: base.check_text(_text(value))
     if isinstance(kind, AnyValue):
         return partial(_sqlite_value, partial(_double, False) if kind.is_real else _sqlite_number)
     if isinstance(kind, sa.JSON):
@@ -137,7 +147,9 @@ def converter_for(sa: Any, kind: Any, dialect: str) -> Converter:
         return partial(_matching, ".*")
     if is_money(kind):
         return partial(_money, getattr(kind, "scale", 2))
-    return _date_range if re.fullmatch(r"(DATE|TS|TSTZ)(MULTI)?RANGE", type(kind).__name__) else _literal
+    if found := _RANGE_TYPE.fullmatch(type(base).__name__):
+        return partial(_date_range, {"DATE": _date, "TS": _timestamp, "TSTZ": _timestamptz}[found[1]])
+    return _literal
 
 
 def _mysql_converter(kind: Any) -> Converter | None:
@@ -423,10 +435,14 @@ def _timestamptz(value: Any) -> date | str:
     return _timestamp(value).replace(tzinfo=timezone.utc)
 
 
-def _date_range(value: Any) -> Any:
-    if isinstance(value, str) and _UNCLEAR_BOUND.search(value):
-        raise ValueError
-    return _literal(value)
+def _date_range(convert: Converter, value: Any) -> str:
+    """Convert each bound of a range or multirange as for a column of the bound's type."""
+
+    def bound(found: re.Match[str]) -> str:
+        text = found[0].replace('"', "").strip()
+        return found[0] if text.lower() in ("", "empty") else f'"{_postgresql_text(convert, text)}"'
+
+    return _BOUND.sub(bound, _literal(value))
 
 
 def _date(value: Any) -> date:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from streamlog.connectors.databases.column_values import is_money, json_text
+from streamlog.connectors.databases.column_values import is_money, json_text, without_domains
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import Fields
 from streamlog.connectors.databases.sqlite_keys import as_integer
@@ -121,13 +121,6 @@ def postgresql_type(database: Database, connection: Any, column: Any) -> tuple[s
     names = {"table": database.qualified(column.table), "name": column.name}
     kind, collation, is_deterministic = connection.execute(database.sa.text(_POSTGRESQL_TYPE), names).one()
     return kind, collation, bool(is_deterministic)
-
-
-def without_domains(kind: Any) -> Any:
-    """Return the type underlying a PostgreSQL domain, or else `kind`."""
-    while hasattr(kind, "data_type"):
-        kind = kind.data_type
-    return kind
 
 
 def _postgresql_cast(database: Database, connection: Any, column: Any) -> Any:

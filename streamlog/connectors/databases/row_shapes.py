@@ -58,6 +58,9 @@ class ExactRowDecoder:
         self._has_origin = bool(origin)
         self._key = itemgetter(*map(self.names.index, keys)) if keys else None
         self._keys = keys
+        self._decimal_keys = [
+            at for at, field in enumerate(fields) if field.kind is Decimal and field.name in keys
+        ]
 
     def rows(self, records: list[Record], ignores_keys: bool) -> Iterable[tuple[Any, ...]] | None:
         """Decode records into rows, or return `None` if any record does not match.
@@ -69,6 +72,8 @@ class ExactRowDecoder:
         try:
             decoded = list(map(self._decode, [record.value or b"" for record in records]))
             columns: list[Any] = [list(map(getter, decoded)) for getter in self._getters]
+            if any(None in columns[index] for index in self._decimal_keys):
+                return None
             if not ignores_keys and not self._keys_match(
                 records, dict(zip(self.names, columns, strict=False))
             ):
@@ -125,6 +130,8 @@ def _decoder(fields: list[Field]) -> Any:
             f"f{number}",
             msgspec.Raw
             if field.kind in (float, msgspec.Raw)
+            else Any  # msgspec would parse any numeric string, which is for the converter to judge
+            if field.kind is Decimal
             else field.kind | None
             if field.is_nullable
             else field.kind,
@@ -140,7 +147,7 @@ def _decoder(fields: list[Field]) -> Any:
         forbid_unknown_fields=True,
         gc=False,
     )
-    return msgspec.json.Decoder(row).decode
+    return msgspec.json.Decoder(row, float_hook=Decimal).decode
 
 
 def shape_of(
@@ -172,10 +179,10 @@ def shape_of(
             return None
         if any(mark in name for mark in '"\\') or not name.isprintable():
             return None  # msgspec does not support field names that JSON escapes
-        is_checked = isinstance(column.type, (sa.DateTime, sa.Date, sa.Time)) or (
-            kind is Decimal and column.type.scale is not None
+        is_plain_text = isinstance(column.type, (sa.Text, sa.VARCHAR)) and not column.type.length
+        is_checked = (
+            kind not in (bool, int, float) and not is_plain_text and not isinstance(column.type, sa.Uuid)
         )
-        is_checked |= bool(getattr(column.type, "length", None))
         check = _json_or_null if kind is msgspec.Raw else convert if is_checked else None
         is_nullable = column.nullable and name not in keys
         fields.append(Field(name, kind, is_nullable, is_nullable and column.server_default is None, check))

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from streamlog.connectors.databases import mysql
+from streamlog.connectors.databases import mysql, truncating_types
 from streamlog.connectors.databases.column_values import (
     AnyValue,
     Converter,
@@ -18,10 +18,11 @@ from streamlog.connectors.databases.column_values import (
     json_text,
     mariadb_json,
     with_precision,
+    without_domains,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
-from streamlog.connectors.databases.key_equality import KeyEquality, without_domains
+from streamlog.connectors.databases.key_equality import KeyEquality
 from streamlog.connectors.databases.row_shapes import shape_of
 from streamlog.connectors.databases.sqlite_keys import (
     Spellings,
@@ -199,6 +200,9 @@ class Target:
             self._json_columns = {
                 n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])
             }
+        if database.dialect == "postgresql":
+            for column in self.table.columns:
+                truncating_types.add_check(database, connection, column)
         for kind in filter(is_money, self.types.values()):
             kind.scale = connection.scalar(sa.text("SELECT scale(CAST(CAST(0 AS money) AS numeric))"))
 
@@ -357,8 +361,9 @@ class Target:
             try:
                 row[name] = None if value is None else converters[name](value)
             except ValueError:
+                kind = getattr(self.types[name], "declared", self.types[name])
                 raise ColumnTypeError(
-                    f"column {name!r} is {self.types[name]}, and does not hold {json_text(value):.80}"
+                    f"column {name!r} is {kind}, and does not hold {json_text(value):.80}"
                 ) from None
         return row
 

@@ -534,3 +534,32 @@ def test_insert_trigger_changes_only_new_rows(cluster, url: str) -> None:
     send_in_order(cluster, *((key, {"status": "paid"}) for key in (b"1", b"1", b"1", b"-2", b"-2")))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t ORDER BY id") == [(1, "paid"), (2, "new")]
+
+
+@only_postgresql
+@pytest.mark.parametrize("count", [1, 60])  # the second is a bulk load
+@pytest.mark.parametrize(
+    ("kind", "valid", "stored", "invalid"),
+    [
+        ("numeric", "1.5", "1.5", "007"),
+        ("numeric(9, 3)", 1.234, "1.234", "1.234"),
+        ("name", "x" * 63, "x" * 63, "é" * 32),
+        ("label", "ab", "ab", "x" * 64),
+        ('"char"', "a", "a", "abc"),
+        ('"char"[]', ["a"], "{a}", ["é"]),
+        ("interval day", 2, "2 days", "48 hours"),
+        ("interval year", "P2Y", "2 years", "18 months"),
+        ("daterange", "empty", "empty", "[2026-01-01 10:00,)"),
+        ("span", "[2026-01-01T10:00+02:00,infinity)", "[2026-01-01 08:00,infinity)", "[03/04/2026,)"),
+        ("tstzrange", '["2026-01-01 10:00",)', "[2026-01-01 10:00Z,)", "[today,)"),
+        ("tsmultirange", "{(,2026-01-01T10:00+02], [2027-01-01,)}", "{(,2026-01-01 08:00],[2027-01-01,)}", 5),
+    ],
+)
+def test_value_is_stored_unchanged_or_rejected(
+    cluster, url: str, kind, valid, stored, invalid, count, monkeypatch
+) -> None:
+    monkeypatch.setenv("PGTZ", "Asia/Tokyo")
+    run(url, "CREATE DOMAIN label AS name", "CREATE DOMAIN span AS tsrange", f"CREATE TABLE t (v {kind})")
+    send_in_order(cluster, *[(None, {"v": valid})] * count, (None, {"v": invalid}))
+    assert rejected(cluster, url) == [None]
+    assert run(url, f"SELECT v = CAST('{stored}' AS {kind}) FROM t") == [(True,)] * count
