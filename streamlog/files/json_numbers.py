@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from decimal import Decimal
 from typing import Final
 
@@ -10,6 +11,16 @@ import msgspec
 from streamlog.values.numbers import FLOAT_DIGITS, parse_fraction
 
 _DIGITS_TO_ZERO: Final = bytes.maketrans(b"123456789.E", b"0000000000e")
+_STRING_OR_NON_FINITE: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"?|(NaN|-?Infinity)')
+
+
+def quote_non_finite(content: bytes, prefix: bytes = b"") -> bytes:
+    """Turn the bare NaN and Infinity that Python's `json` writes into strings, which begin with `prefix`."""
+    if b"NaN" not in content and b"Infinity" not in content:
+        return content
+    return _STRING_OR_NON_FINITE.sub(
+        lambda found: b'"%b%b"' % (prefix, found[1]) if found[1] else found[0], content
+    )
 
 
 def may_be_inexact(content: bytes) -> bool:

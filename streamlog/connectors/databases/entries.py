@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,6 +19,7 @@ from streamlog.connectors.running.schema_headers import (
     value_schema,
 )
 from streamlog.files.column_types import types_of
+from streamlog.files.json_numbers import quote_non_finite
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER
 
@@ -32,6 +34,8 @@ _TRUNCATION: Final = ("__op", TRUNCATED)
 _TABLE_FIELD: Final = TABLE.encode()
 
 Fields = dict[str, Any]
+OnReplaced = Callable[[Record], object] | None
+"""A function to call with a record in which bytes that are not UTF-8 become U+FFFD."""
 
 
 class RowEntry(msgspec.Struct, gc=False):
@@ -82,16 +86,23 @@ class RowEntry(msgspec.Struct, gc=False):
         return _object(dict(self.record.headers).get(NEW_KEY) or b"", DECODER)
 
 
-def fields_of(record: Record, decoder: Any) -> Fields:
+def fields_of(record: Record, decoder: Any, on_replaced: OnReplaced = None) -> Fields:
     """Return a record's columns: the fields of a JSON object, or else its headers and its value as text."""
     fields = _object(record.value or b"", decoder)
     if fields is not None:
         return fields
-    headers = {name: _decoded(content) for name, content in record.headers if name not in SCHEMA_HEADERS}
+    text = _decoded(record.value, record, on_replaced)
+    if text and "{" in text and (fields := _object(quote_non_finite(text.encode()), decoder)) is not None:
+        return fields
+    headers = {
+        name: _decoded(content, record, on_replaced)
+        for name, content in record.headers
+        if name not in SCHEMA_HEADERS
+    }
     if record.value and record.value[:1] == b'"' and value_schema(record):
         with suppress(msgspec.DecodeError):  # a transform may have replaced the JSON
             return {**headers, "value": DECODER.decode(record.value)}
-    return {**headers, "value": _decoded(record.value)}
+    return {**headers, "value": text}
 
 
 def key_of(record: Record) -> str | None:
@@ -114,7 +125,7 @@ def table_of(record: Record) -> str | None:
     return None if record.key is None or _TABLE_FIELD not in record.key else entry_of(record).table
 
 
-def entry_of(record: Record) -> RowEntry:
+def entry_of(record: Record, on_replaced: OnReplaced = None) -> RowEntry:
     """Parse a record into an `RowEntry`."""
     key: Fields | str | None = key_of(record)
     table = None
@@ -124,14 +135,21 @@ def entry_of(record: Record) -> RowEntry:
         key = fields
     if record.value is None and (record.key is not None or _TRUNCATION in record.headers):
         return RowEntry(record, None, key, table)
-    fields = fields_of(record, DECODER)
+    fields = fields_of(record, DECODER, on_replaced)
     if record.headers and (types := types_of(record.headers)):
         return RowEntry(record, types.convert(dict(fields)), key, table, fields)
     return RowEntry(record, fields, key, table)
 
 
-def _decoded(content: bytes | None) -> str | None:
-    return None if content is None else content.decode("utf-8", "replace")
+def _decoded(content: bytes | None, record: Record, on_replaced: OnReplaced) -> str | None:
+    if content is None:
+        return None
+    try:
+        return content.decode()
+    except UnicodeDecodeError:
+        if on_replaced is not None:
+            on_replaced(record)
+        return content.decode("utf-8", "replace")
 
 
 def _object(content: bytes, decoder: Any) -> Fields | None:

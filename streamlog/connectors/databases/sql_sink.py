@@ -91,7 +91,7 @@ class SqlSink:
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
-        self._has_warned = False
+        self._warned: set[str] = set()
         self._has_checked_keys = False
         sa = database.sa
         self._offsets = offsets = sa.table(
@@ -229,7 +229,8 @@ class SqlSink:
 
     def _by_table(self, records: list[Record]) -> dict[str, list[RowEntry]]:
         by_table: dict[str, list[RowEntry]] = {}
-        for entry in map(entry_of, records):
+        for record in records:
+            entry = entry_of(record, self._warn_of_encoding)
             by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
         return by_table
 
@@ -376,15 +377,16 @@ class SqlSink:
             if "session_replication_role" not in str(error):
                 raise
             self._warn_once(
-                f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
+                "order", f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
             )
             return False
         finally:
             if self._database.dialect == "mysql":
                 self._database.close()  # the setting lasts for the session
         self._warn_once(
+            "order",
             "captured changes violate a constraint in the order in which they arrive, "
-            "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)"
+            "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)",
         )
         return True
 
@@ -429,9 +431,16 @@ class SqlSink:
                 return
         raise ConnectionError("another worker has written these records")
 
-    def _warn_once(self, message: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
+    def _warn_of_encoding(self, record: Record) -> None:
+        self._warn_once(
+            f"encoding of {record.topic}",
+            f"topic {record.topic!r} has bytes that are not UTF-8, first at offset {record.offset} of partition "
+            f"{record.partition}. They are stored as U+FFFD; to keep them, convert the records with transform=",
+        )
+
+    def _warn_once(self, problem: str, message: str) -> None:
+        if problem not in self._warned:
+            self._warned.add(problem)
             Logger("streamlog.connectors").log(WARNING, "%s", message)
 
 

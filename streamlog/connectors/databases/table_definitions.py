@@ -30,7 +30,7 @@ from streamlog.connectors.databases.tables import INFERRED, Target
 from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import SCHEMA_TYPES, types_of
-from streamlog.values.numbers import is_exact
+from streamlog.values.numbers import NON_FINITE, is_exact
 
 _CSV_TYPES: Final[dict[str, type]] = {
     "boolean": bool,
@@ -226,6 +226,8 @@ class TableDefinitions:
 
     def _type_for(self, classes: set[type]) -> Any:
         sa = self._sa
+        if _NonFinite in classes and len(classes) > 1 and self._database.dialect == "postgresql":
+            classes = classes - {_NonFinite} | {float}
         if classes == {bool}:
             return sa.Boolean()
         if classes <= {int, _LongInteger}:
@@ -398,6 +400,10 @@ class _LongInteger:
     """Represents a 64-bit integer that a float would round."""
 
 
+class _NonFinite:
+    """Represents a string such as "NaN", which PostgreSQL can store among numbers."""
+
+
 def _class_of_kind(kind: str) -> type:
     if kind in SCHEMA_TYPES:
         return _CSV_TYPES[SCHEMA_TYPES[kind].partition(":")[0]]
@@ -410,7 +416,7 @@ def _class_of(value: Any) -> type:
         return float if is_exact(value) else Decimal
     if kind is int and not -(2**53) <= value <= 2**53:
         return _LongInteger if -INT64_LIMIT <= value < INT64_LIMIT else Decimal
-    return kind
+    return _NonFinite if kind is str and value in NON_FINITE else kind
 
 
 def _fits(convert: Any, value: Any) -> bool:

@@ -10,7 +10,16 @@ import streamlog
 from streamlog import Record, TopicPartition, connectors
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import run_and_kill
-from tests.connectors.databases.helpers import dead_letters, export, run, sa, send, send_records
+from tests.connectors.databases.helpers import (
+    dead_letters,
+    dialect_of,
+    export,
+    run,
+    sa,
+    send,
+    send_in_order,
+    send_records,
+)
 
 
 def test_table_mirrors_the_topic(cluster, url: str) -> None:
@@ -280,3 +289,20 @@ def test_omitted_column_with_a_default_does_not_depend_on_batching(cluster, url:
     send(cluster, "t", *((b"1", value) for value in values))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t") == [(1, state, 1)]
+
+
+@pytest.mark.parametrize("value", [b"M\xfcller", b'{"value": "M\xfcller"}'])
+def test_replaced_bytes_cause_one_warning(cluster, url: str, value: bytes, caplog) -> None:
+    send_in_order(cluster, (b"1", "M\ufffdller".encode()), (b"2", value), (b"3", value))
+    export(cluster, url, "t")
+    assert run(url, "SELECT value FROM t") == [("M\ufffdller",)] * 3
+    assert caplog.text.count("not UTF-8") == 1 and "offset 1 of partition 1" in caplog.text
+
+
+def test_object_with_a_bare_nan_keeps_its_fields(cluster, url: str) -> None:
+    numbers = ["1.5", "nan", "-inf"]
+    send_in_order(cluster, *((None, {"a": 'a "NaN', "v": float(number)}) for number in numbers))
+    export(cluster, url, "t")
+    rows = run(url, "SELECT a, v FROM t ORDER BY _offset")
+    assert [(a, str(float(v))) for a, v in rows] == [('a "NaN', number) for number in numbers]
+    assert isinstance(rows[0][1], float if dialect_of(url) == "postgresql" else str)
