@@ -1,19 +1,26 @@
 """Split JSON input into documents: one per line, indented over several lines, or the elements of an array.
 
-A document may span lines only if its first line is a lone `{`, as in indented JSON, or opens an array. Any
-other line is treated as a complete document, so a truncated line does not affect the following ones. An array
-is read completely before it is split.
+A document spans lines if its first line is the beginning of valid JSON. It ends when its brackets are closed, or
+before a line that is not indented and cannot continue it, so a truncated line does not affect the following
+ones. An array is read completely before it is split. NaN and Infinity count as numbers.
 """
 
 from __future__ import annotations
 
 import re
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from streamlog.files.json_numbers import quote_non_finite
+
 _WHITESPACE: Final = b" \t\r\n"
 _STRING: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
+_MASK: Final = rb"\u0000streamlog "
+"""The prefix of the strings that stand for NaN and Infinity while msgspec splits or formats a document."""
+_MASKED: Final = re.compile(rb'"%b(NaN|-?Infinity)"' % re.escape(_MASK))
+_validate: Final = msgspec.json.Decoder(msgspec.Raw).decode
 
 
 class Entries(NamedTuple):
@@ -31,6 +38,10 @@ class Documents:
         self._open: list[bytes] = []
         self._depth = 0
         self._position: int | str = 0
+        self._indent = 0
+        self._last_index = 0
+        self._last_position: int | str = 0
+        """The position of the last open line that is not blank."""
 
     @property
     def unfinished(self) -> list[bytes]:
@@ -41,15 +52,18 @@ class Documents:
         """Add lines and return the documents that they complete. Blank lines are skipped."""
         found = Entries([], [])
         for position, line in zip(entries.locations, entries.contents, strict=True):
+            text = line.strip(_WHITESPACE)
+            if self._open and text and not self._continues(line, text):
+                self._abandon(found)
             if not self._open:
-                text = line.strip(_WHITESPACE)
                 if not text:
                     continue
-                if text != b"{" and not text.startswith(b"["):
-                    found.locations.append(position)
-                    found.contents.append(text)
+                if not _is_beginning(text):
+                    _add(found, position, text)
                     continue
-                self._position = position
+                self._position, self._indent = position, _indent(line)
+            if text:
+                self._last_index, self._last_position = len(self._open), position
             self._open.append(line)
             self._depth += _depth(line)
             if self._depth <= 0:
@@ -60,24 +74,74 @@ class Documents:
         """Return the document that was still incomplete at the end of the file, if any."""
         found = Entries([], [])
         if self._open:
-            self._close(found)
+            self._abandon(found)
         return found
 
+    def _continues(self, line: bytes, text: bytes) -> bool:
+        """Return whether a line belongs to the open document. `text` is the line without its whitespace."""
+        if _indent(line) > self._indent or text[0] in b",:]}":
+            return True
+        previous = self._open[self._last_index].rstrip(_WHITESPACE)
+        if self._last_index:  # parsing the document again for each line would take quadratic time
+            return previous[-1] in b",:[{"
+        both = previous + b"\n" + text
+        return is_json(both) or _is_beginning(both.lstrip(_WHITESPACE))
+
+    def _abandon(self, found: Entries) -> None:
+        """End a truncated document. It may have taken the next document for a value."""
+        last = self._open[self._last_index]
+        is_separate = _indent(last) <= self._indent and is_json(last)
+        if is_separate:
+            del self._open[self._last_index :]
+        self._close(found)
+        if is_separate:
+            _add(found, self._last_position, last.strip(_WHITESPACE))
+
     def _close(self, found: Entries) -> None:
-        text = b"\n".join(self._open).strip(_WHITESPACE)
+        _add(found, self._position, b"\n".join(self._open).strip(_WHITESPACE))
         self._open, self._depth = [], 0
-        try:
-            elements = msgspec.json.decode(text, type=list[msgspec.Raw])
-        except (
-            msgspec.DecodeError
-        ):  # not a complete array; the caller reports any syntax error when it parses the document
-            found.locations.append(self._position)
-            found.contents.append(_on_one_line(text))
+
+
+def is_json(text: bytes) -> bool:
+    """Return whether text is one complete document."""
+    return not _syntax_error(text)
+
+
+def _is_beginning(text: bytes) -> bool:
+    """Return whether further lines can complete text to an object or array."""
+    # The padding keeps a short invalid word from being reported as a truncated `false`.
+    return text[0] in b"{[" and "truncated" in _syntax_error(text + b"\n     ")
+
+
+def _syntax_error(text: bytes) -> str:
+    try:
+        _validate(text)
+    except msgspec.DecodeError as error:
+        quoted = quote_non_finite(text)
+        return str(error) if quoted == text else _syntax_error(quoted)
+    return ""
+
+
+def _add(found: Entries, position: int | str, text: bytes) -> None:
+    """Add a document, or the elements of an array. The caller reports any syntax error when it parses them."""
+    if text[0] in b"[":
+        with suppress(msgspec.DecodeError):
+            elements = msgspec.json.decode(quote_non_finite(text, _MASK), type=list[msgspec.Raw])
+            found.locations.extend(
+                [f"{position} (element {number})" for number in range(1, len(elements) + 1)]
+            )
+            found.contents.extend([_on_one_line(_unmasked(bytes(element))) for element in elements])
             return
-        found.locations.extend(
-            [f"{self._position} (element {number})" for number in range(1, len(elements) + 1)]
-        )
-        found.contents.extend([_on_one_line(bytes(element)) for element in elements])
+    found.locations.append(position)
+    found.contents.append(_on_one_line(text))
+
+
+def _unmasked(text: bytes) -> bytes:
+    return _MASKED.sub(rb"\1", text) if _MASK in text else text
+
+
+def _indent(line: bytes) -> int:
+    return len(line) - len(line.lstrip(_WHITESPACE))
 
 
 def _depth(line: bytes) -> int:
@@ -90,6 +154,6 @@ def _on_one_line(text: bytes) -> bytes:
     if b"\n" not in text:
         return text
     try:
-        return msgspec.json.format(text, indent=-1)
+        return _unmasked(msgspec.json.format(quote_non_finite(text, _MASK), indent=-1))
     except msgspec.DecodeError:
         return text

@@ -58,3 +58,22 @@ def test_consecutive_indented_objects_become_one_line_each(objects: list[object]
     contents = [text for _, text in found(data)]
     assert [json.loads(text) for text in contents] == objects
     assert not any(b"\n" in text for text in contents), "a record is one line"
+
+
+def test_line_truncated_anywhere_does_not_affect_the_next_ones() -> None:
+    whole = rb'{"a": [1.5, {"b": "x\"[ NaN"}, NaN], "c": false}'
+    for stray in (b"[WARN] body: {", b"[1] {", b"[", b"[1,", *(whole[:end] for end in range(1, len(whole)))):
+        lines = [stray.strip(), whole, b'{"n":2}', b"7"]
+        assert Documents().take(Entries(range(4), lines)) == Entries([0, 1, 2, 3], lines)
+
+
+@pytest.mark.parametrize("mark", [b"[", b"{", b",", b":", b"}", b"]"])
+def test_document_may_break_its_lines_anywhere(mark: bytes) -> None:
+    whole = b'{"data":[{"a":1},{"a":NaN}],"b":"NaN"}'
+    for broken in (mark + b"\n", b"\r\n\n" + mark):
+        assert [text for _, text in found(whole.replace(mark, broken))] == [whole]
+
+
+def test_invalid_indented_document_stays_in_one_piece() -> None:
+    data = b'{\n "a": 1\n "b": [\n  2\n ]\n}'
+    assert found(data) == [(1, data)]

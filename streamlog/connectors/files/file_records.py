@@ -16,11 +16,9 @@ from functools import partial
 from itertools import pairwise
 from typing import Final
 
-import msgspec
-
 from streamlog.files.csv_options import DELIMITERS
 from streamlog.files.csv_rows import split_lines, split_rows
-from streamlog.files.documents import Documents, Entries
+from streamlog.files.documents import Documents, Entries, is_json
 from streamlog.files.json_records import BadLine, parse_json
 from streamlog.record import Headers, Record
 
@@ -93,7 +91,7 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Spl
             contents, size = contents + splitter.end().contents, len(content)
         elif left.rstrip().endswith((b"}", b"]")):  # a complete document need not wait for its newline
             last = splitter.take(Entries([0], [left])).contents
-            if last and not splitter.unfinished and all(map(_is_json, last)):
+            if not splitter.unfinished and all(map(is_json, last[-1:])):
                 contents, size = contents + last, len(content)
         warn_of_envelope = partial(warn_once, "envelope", headers)
         return [to_record(text, headers, warn_of_envelope) for text in contents], size
@@ -107,11 +105,3 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Spl
         return Record("", -1, -1, record.timestamp, record.key, record.value, record.headers + headers)
 
     return split
-
-
-def _is_json(text: bytes) -> bool:
-    try:
-        msgspec.json.decode(text, type=msgspec.Raw)
-    except msgspec.DecodeError:
-        return False
-    return True

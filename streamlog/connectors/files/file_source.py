@@ -261,6 +261,7 @@ class FileSource:
                     self._finish(file)
         yield from self._flush()
         self._report_copies(QUIET_MS)
+        self._report_incomplete_documents()
         if is_stable:
             self._report_missing(listing)
         if is_idle and is_stable and not self._missing:
@@ -285,6 +286,13 @@ class FileSource:
                 if is_current and is_prefix(file, original):
                     message = f"is a copy of {original.path}, so its lines are not read again"
                     self._reports.warn(file.path, message)
+
+    def _report_incomplete_documents(self) -> None:
+        """Warn about idle files that end inside a document, which may hold any number of records."""
+        for path in sorted(self.unfinished) if self._options.format == "json" else ():
+            log = self._logs.by_number.get(self._logs.of_file(self._files[path]) or "", {})
+            if "unfinished" in log and self._is_older(self._files[path], FINISHED_MS):
+                self._reports.warn(path, "ends in incomplete or invalid JSON, which has not been read")
 
     def _report_missing(self, listing: Listing) -> None:
         """Warn about the logs that two scans in a row have not found. A scan can miss a file that moves."""

@@ -569,3 +569,19 @@ def test_olddir_in_relative_paths_is_read_once(cluster, logs: Path, monkeypatch,
             worker.source("logs", connectors.files(["logs/*.log", "old/*"]), to="lines")
             worker.run(stop_at_end=True)
     assert values(cluster, "lines") == [b"a", b"b"] and "rotated" not in caplog.text
+
+
+def test_array_with_nan_is_split(logs: Path, copy) -> None:
+    append(logs / "a.json", b'[{"a": 1}, {"a": NaN}, {"a": -Infinity}]')
+    assert copy(format="json") == [b'{"a": 1}', b'{"a": NaN}', b'{"a": -Infinity}']
+
+
+@pytest.mark.parametrize(("content", "warnings"), [(b"[1, 2,]", 1), (b"[\n1,\n", 1), (b"[]", 0), (b"\n ", 0)])
+def test_idle_incomplete_document_is_reported(
+    logs: Path, copy, caplog, content: bytes, warnings: int
+) -> None:
+    append(logs / "a.json", content)
+    for mark in (mark_as_growing, mark_as_oldest):
+        mark(logs / "a.json")
+        assert copy(format="json") == []
+    assert caplog.text.count("incomplete or invalid JSON") == warnings
