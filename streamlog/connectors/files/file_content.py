@@ -6,6 +6,7 @@ import os
 from collections.abc import Iterable
 from hashlib import blake2b
 from typing import BinaryIO, Final, NamedTuple
+from zlib import crc32
 
 from streamlog.connectors.files.file_listing import INODES, ListedFile
 from streamlog.files import Report, open_binary
@@ -61,6 +62,15 @@ def digests_at(file: ListedFile, positions: Iterable[int]) -> dict[int, str]:
                 break
             found[position] = digest(before)
     return found
+
+
+def checksum_of(file: ListedFile, size: int) -> int:
+    """Return the CRC-32 of the first `size` bytes of a file."""
+    checksum = 0
+    with open_listed(file) as content:
+        while size and (chunk := content.read(min(size, CHUNK_BYTES))):
+            checksum, size = crc32(chunk, checksum), size - len(chunk)
+    return checksum
 
 
 def end_of(file: ListedFile) -> Mark:

@@ -12,6 +12,7 @@ Each numbered field of the source's position is a log. Earlier releases stored o
     path, inode    its file; the inode is 0 once that file has other content
     marks          the first and the latest positions, each with a digest of the bytes before it
     head           the size and checksum of its first bytes
+    checksum       the size and checksum of all that was read, unless an earlier release read a part of it
     line_sums      a short checksum of each line in the head
     name, since    the path that it had before rotation, and when the source began to read that path
     written        the file's modification times when it was first seen and last read
@@ -36,6 +37,7 @@ from streamlog.connectors.files.file_content import (
     HEAD_BYTES,
     MARK_BYTES,
     Mark,
+    checksum_of,
     digest,
     digests_at,
     end_of,
@@ -69,6 +71,8 @@ ORIGINALS_MAX: Final = 8
 """The number of files from one series of names that a possible copy is compared with, the newest first."""
 TRUNCATION_NS: Final = 60 * 10**9
 """The longest time that copytruncate is assumed to take between the copy and the truncation."""
+COMPARED_BYTES_MAX: Final = 1 << 20
+"""The size up to which a log is compared in full whenever its file grows."""
 
 Log = dict[str, Any]
 
@@ -78,10 +82,28 @@ def last_mark(log: Log) -> Mark:
     return Mark(*log["marks"][-1])
 
 
+def last_checksum(log: Log) -> int | None:
+    """Return the checksum of all that was read from a log, if it is known."""
+    size, checksum = log.get("checksum", (0, 0))
+    return checksum if size == last_mark(log).position else None
+
+
 def holds(file: ListedFile, log: Log) -> bool:
-    """Return whether a file contains the bytes that were last read from a log."""
+    """Return whether a file begins with the bytes that were read from a log."""
     position, expected = last_mark(log)
-    return not position or digests_at(file, [position]).get(position) == expected
+    return not position or (
+        digests_at(file, [position]).get(position) == expected and not _differs_earlier(file, log)
+    )
+
+
+def _differs_earlier(file: ListedFile, log: Log) -> bool:
+    """Return whether a file that matches a log's last mark has other content before it."""
+    position, checksum = last_mark(log).position, last_checksum(log)
+    if position <= MARK_BYTES or file.modified_ns == log.get("written", [None])[-1]:
+        return False
+    if checksum is None or COMPARED_BYTES_MAX < position < file.size:
+        position, checksum = log.get("head", (0, 0))
+    return checksum_of(file, position) != checksum
 
 
 def is_rotated(log: Log) -> bool:
@@ -146,7 +168,9 @@ class Logs:
                 log[name] = value
         self.position.changed.add(number)
 
-    def advance(self, number: str, position: int, before: bytes, head: bytes, modified_ns: int) -> None:
+    def advance(
+        self, number: str, position: int, before: bytes, head: bytes, checksum: int | None, modified_ns: int
+    ) -> None:
         """Move a log's position. `before` holds the bytes that precede it, and `head` the log's first bytes."""
         log = self[number]
         marks = log["marks"]
@@ -154,6 +178,7 @@ class Logs:
             number,
             marks=[*marks[:1], *marks[1:][2 - MARKS_MAX :], [position, digest(before)]],
             written=[log["written"][0], modified_ns],
+            checksum=None if checksum is None else [position, checksum],
             superseded=None,
             **_describe_head(head),
         )
@@ -327,14 +352,19 @@ class Logs:
             if digests.get(position) == expected and (is_complete or not is_closed):
                 rank = position, number == own, self._is_related(file, log), int(number)
                 matches.append((rank, number, is_complete))
-        return max(matches)[1:] if matches else (None, False)
+        for _, number, is_complete in sorted(matches, reverse=True):
+            if number == own or not _differs_earlier(file, self[number]):  # `_verify` has compared its own
+                return number, is_complete
+        return None, False
 
     def _may_continue(self, file: ListedFile, log: Log) -> bool:
         """Return whether equal content would prove that a file continues a log. A few bytes alone do not."""
         position = last_mark(log).position
         if file.inode == log["inode"] or position >= MARK_BYTES:
             return True
-        return (position > 0 or "gone" not in log) and is_named_after(file.path, log["path"])
+        if is_named_after(file.path, log["path"]):
+            return position > 0 or "gone" not in log
+        return position > 0 and "gone" not in log and _is_renumbered(file, log)
 
     def _is_related(self, file: ListedFile, log: Log) -> bool:
         return file.path == log["path"] or any(
@@ -468,6 +498,14 @@ def _is_rotation_of(path: str, log: Log) -> bool:
     name = os.path.basename(log["name"]).removesuffix(".tmp")
     other = os.path.basename(path)
     return name in names_before_rotation(other) or (other.startswith(name) and bool(series_of(other, name)))
+
+
+def _is_renumbered(file: ListedFile, log: Log) -> bool:
+    """Return whether rotation may have renamed and then compressed a log, as from app.1.log to app.2.log.gz."""
+    if not file.path.endswith(COMPRESSED) or log["path"].endswith(COMPRESSED):
+        return False
+    old, new = (set(names_before_rotation(os.path.basename(path))) for path in (log["path"], file.path))
+    return _is_rotation_of(file.path, log) or (bool(old & new) and file.modified_ns in log.get("written", ()))
 
 
 def _describe_head(content: bytes) -> dict[str, Any]:

@@ -13,9 +13,10 @@ import io
 import os
 from collections.abc import Iterator
 from typing import BinaryIO, Final, NamedTuple
+from zlib import crc32
 
 from streamlog.connectors.files.file_content import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, digest, open_listed
-from streamlog.connectors.files.file_identity import Logs, last_mark
+from streamlog.connectors.files.file_identity import Logs, last_checksum, last_mark
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split, lines
 from streamlog.connectors.files.file_reports import Reports
@@ -94,6 +95,7 @@ class FileReader:
         self.continues_line = False
         self._reports = reports
         self.start = self.position = last_mark(logs[number]).position
+        self._checksum = last_checksum(logs[number])
         self._head = b""
         """The log's first bytes, unless an earlier pass has consumed all of them."""
         self._before = b""
@@ -192,11 +194,15 @@ class FileReader:
         if self.position < HEAD_BYTES:
             self._head += self._buffer[: min(size, HEAD_BYTES)]
         self._before = (self._before + self._buffer[max(0, size - MARK_BYTES) : size])[-MARK_BYTES:]
+        if self._checksum is not None:
+            self._checksum = crc32(memoryview(self._buffer)[:size], self._checksum)
         self._buffer = self._buffer[size:]
         self.position += size
 
     def _store_position(self) -> None:
-        self._logs.advance(self._number, self.position, self._before, self._head, self._modified_ns)
+        self._logs.advance(
+            self._number, self.position, self._before, self._head, self._checksum, self._modified_ns
+        )
 
     def _pass_holes(self, is_final: bool) -> Iterator[Segment]:
         """Consume the holes in the buffer and the records before them.

@@ -585,3 +585,38 @@ def test_idle_incomplete_document_is_reported(
         mark(logs / "a.json")
         assert copy(format="json") == []
     assert caplog.text.count("incomplete or invalid JSON") == warnings
+
+
+@pytest.mark.parametrize(
+    ("limit", "changed", "more"), [(10**6, 50, 0), (10**6, 50, 1), (2000, 50, 0), (2000, 1, 1)]
+)
+def test_change_of_equal_length_makes_a_new_log(
+    logs: Path, copy, caplog, monkeypatch, limit, changed, more
+) -> None:
+    monkeypatch.setattr("streamlog.connectors.files.file_identity.COMPARED_BYTES_MAX", limit)
+    for start in (0, 50):
+        append(logs / "a.log", text(start, start + 50))
+        assert copy() == lines(start, start + 50)
+    mark_as_oldest(logs / "a.log")
+    assert copy() == []
+    content = text(0, 100 + more).replace(b"%06d" % changed, b"edited")
+    (logs / "a.log").write_bytes(content)
+    mark_as_growing(logs / "a.log")
+    assert copy() == content.splitlines()
+    assert "was replaced" in caplog.text
+
+
+@pytest.mark.parametrize("pattern", ["*", "*.log"])
+def test_small_log_is_recognized_after_delayed_compression(logs: Path, copy, pattern: str) -> None:
+    rotated = logs / "app.1.log"
+    append(rotated, text(0, 1))
+    assert copy(pattern) == lines(0, 1)
+    for day in range(1, 4):
+        append(logs / "app.log", text(day, day + 1))
+        assert copy(pattern) == lines(day, day + 1)
+        for number in range(day, 1, -1):
+            (logs / f"app.{number}.log.gz").rename(logs / f"app.{number + 1}.log.gz")
+        append(logs / "app.2.log.gz", gzip.compress(rotated.read_bytes()))
+        shutil.copystat(rotated, logs / "app.2.log.gz")
+        (logs / "app.log").rename(rotated)
+        assert copy(pattern) == []
