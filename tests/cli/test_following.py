@@ -125,3 +125,23 @@ def test_copying_command_reports_a_recreated_topic_and_continues(
         wait_for(tmp_path, "topic 't' was deleted")
         fill(cluster, "last")
         until(lambda: has_copied(b"new 0") and has_copied(b"last 3"), (tmp_path / "output").read_text)
+
+
+@pytest.mark.parametrize("words", [CONSUME, pytest.param(PUSH, marks=LONG)])
+def test_added_partition_is_followed(tmp_path: Path, words: tuple[str, ...]) -> None:
+    with streamlog.open(prepare(tmp_path), sync="off") as cluster, following(tmp_path, words):
+        cluster.topic("t").add_partitions(3)
+        fill(cluster, "added", count=3, partitions=3)
+        wait_for(tmp_path, "added 2")
+    assert (tmp_path / "output").read_text().count("later 3") == 1
+
+
+def test_push_query_with_state_reports_an_added_partition() -> None:
+    with streamlog.open(":memory:") as cluster:
+        fill(cluster, "old", count=1)
+        rows = iter(cluster.sql("SELECT value, COUNT(*) FROM t GROUP BY value EMIT CHANGES"))
+        next(rows)
+        cluster.topic("t").add_partitions(3)
+        fill(cluster, "added", count=3, partitions=3)
+        with pytest.raises(streamlog.errors.SqlError, match="partitions were added to topic 't'"):
+            next(rows)

@@ -35,6 +35,7 @@ from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.cluster.staleness import AddedPartitions
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import CommitFailedError, UnknownTopicOrPartitionError, UnsupportedOperationError
 from streamlog.errors.wording import plural
@@ -172,6 +173,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             consumption = Consumption(consumer, topics, output, arguments, ends, interrupts, terminal)
             if not arguments.no_decode and arguments.format != "raw":
                 consumption.decode = partial(_decoded, cluster)
+            if arguments.follow and not (arguments.group or arguments.partition):
+                consumption.added_partitions = AddedPartitions(cluster, consumer)
             consumption.run(progress.advance)
     output.report(terminal, consumption.records)
     return interrupts.exit_code
@@ -416,6 +419,7 @@ class Consumption:
         self._committed: dict[TopicPartition, int] = {}
         self._committed_ms = self._clock.monotonic_ms()
         self.records = 0
+        self.added_partitions: AddedPartitions | None = None
         self.decode: Callable[[list[Record]], list[Record]] = lambda records: records
 
     def run(self, advance: Any) -> None:
@@ -463,6 +467,8 @@ class Consumption:
             self._topics.check(has_records=True)
             raise
         self._topics.check(bool(records))
+        if self.added_partitions is not None:
+            self.added_partitions.assign(bool(records))
         return records
 
     def _before_ends(self, records: list[Record]) -> list[Record]:

@@ -2,19 +2,84 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.consuming.consumer import Consumer, engine_of
-from streamlog.errors import UnknownTopicOrPartitionError
+from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
+from streamlog.record import TopicPartition
+from streamlog.runtime.clock import SystemClock
 from streamlog.storage.directory import ClusterDirectory
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-__all__ = ["check_directory", "check_topics", "reject_recreated_topics", "stale_topic_error", "topic_ids"]
+__all__ = [
+    "CHECK_SECONDS",
+    "AddedPartitions",
+    "CheckSchedule",
+    "check_directory",
+    "check_topics",
+    "reject_recreated_topics",
+    "stale_topic_error",
+    "topic_ids",
+]
+
+CHECK_SECONDS: Final = 1
+"""The longest wait for records between two checks, and the shortest time between two requests to Kafka."""
+
+
+class CheckSchedule:
+    """Limit the requests to Kafka. Without new records it may be unreachable, and a request would block."""
+
+    def __init__(self, cluster: Cluster) -> None:
+        self._clock = SystemClock()
+        self._is_kafka = backend_of(cluster).directory.location.startswith(KAFKA)
+        self._has_unchecked_records = False
+        self._next_check_ms = self._clock.monotonic_ms() + CHECK_SECONDS * 1000
+
+    def is_due(self, has_records: bool) -> bool:
+        """Return whether to check after a poll."""
+        if not self._is_kafka:
+            return True
+        self._has_unchecked_records |= has_records
+        now_ms = self._clock.monotonic_ms()
+        if not self._has_unchecked_records or now_ms < self._next_check_ms:
+            return False
+        self._has_unchecked_records, self._next_check_ms = False, now_ms + CHECK_SECONDS * 1000
+        return True
+
+
+class AddedPartitions:
+    """The partitions that topics gain after a consumer was assigned all that they had."""
+
+    def __init__(self, cluster: Cluster, consumer: Consumer) -> None:
+        self._cluster, self._consumer, self._schedule = cluster, consumer, CheckSchedule(cluster)
+        self._counts = Counter(tp.topic for tp in consumer.assignment)
+
+    def find(self, has_records: bool) -> list[TopicPartition]:
+        """Return the partitions that the consumer lacks. Call it after each poll."""
+        if not self._schedule.is_due(has_records):
+            return []
+        try:
+            return [
+                TopicPartition(name, number)
+                for name, count in self._counts.items()
+                for number in range(count, len(self._cluster.topic(name)))
+            ]
+        except StreamlogError:  # the next poll reports a deleted topic, or waits for the cluster
+            return []
+
+    def assign(self, has_records: bool) -> None:
+        """Make the consumer read the result of `find` from its beginning."""
+        if added := self.find(has_records):
+            self._consumer.assign([*self._consumer.assignment, *added])
+            self._consumer.seek_to_beginning(added)
+            self._counts.update(tp.topic for tp in added)
 
 
 def check_directory(cluster: Cluster) -> None:

@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.cluster.staleness import CHECK_SECONDS, AddedPartitions
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
@@ -404,9 +405,13 @@ class TopicSource:
         with self._make_consumer(stop_at_end=not follows, isolation_level="read_committed") as consumer:
             consumer.assign(partitions)
             consumer.seek_to_beginning(partitions)
+            added = AddedPartitions(self._cluster, consumer) if follows else None
             while not consumer.at_end:
                 check_cancelled()
-                yield from consumer.poll_columns(max_records=count, fields=fields)
+                parts = consumer.poll_columns(CHECK_SECONDS, max_records=count, fields=fields)
+                yield from parts
+                if added is not None:
+                    added.assign(bool(parts))
 
     # -- event time --------------------------------------------------------------------------------------
 

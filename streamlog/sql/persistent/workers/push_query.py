@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
-from streamlog.client.cluster.staleness import reject_recreated_topics
+from streamlog.client.cluster.staleness import CHECK_SECONDS, AddedPartitions, reject_recreated_topics
 from streamlog.client.rows import ResultWarning, Row, Rows
 from streamlog.columns import FIELDS
 from streamlog.errors import ClosedError, SqlError
@@ -52,7 +52,6 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Update = tuple[bytes | None, Row | None]
 
-WAIT_SECONDS: Final = 60.0
 NAME: Final = "result"
 """The name of the in-memory application and of its output topic."""
 OTHER_OFFSETS: Final = ResultWarning(
@@ -319,7 +318,7 @@ class TopicCopier:
     """Copies records to an in-memory cluster as they arrive."""
 
     def __init__(self, source: Cluster, target: Cluster, reader: Consumer, topics: Sequence[str]) -> None:
-        self._target, self._reader = target, reader
+        self._source, self._target, self._reader = source, target, reader
         self._partitions = [
             TopicPartition(topic, number) for topic in topics for number in range(len(source.topic(topic)))
         ]
@@ -333,14 +332,22 @@ class TopicCopier:
         """Copy records, yielding after each poll.
 
         If `needs_all` is true, the first yield comes only after all existing records have been copied.
+
+        Raises:
+            SqlError: A topic has gained partitions, for which the running application has no tasks.
         """
         reader, partitions = self._reader, self._partitions
         reader.assign(partitions)
         reader.seek_to_beginning(partitions)
-        ends = reader.end_offsets(partitions)
+        ends, added = reader.end_offsets(partitions), AddedPartitions(self._source, reader)
         while True:
             is_at_end = all(reader.position(tp) >= ends[tp] for tp in partitions)
-            for part in reader.poll_columns(WAIT_SECONDS if is_at_end else 0.0, fields=FIELDS):
+            parts = reader.poll_columns(CHECK_SECONDS if is_at_end else 0.0, fields=FIELDS)
+            if new := added.find(bool(parts)):
+                raise SqlError(
+                    f"partitions were added to topic {new[0].topic!r}; run the query again to read them"
+                )
+            for part in parts:
                 self._offsets.setdefault((part.topic, part.partition), []).append(part.offsets)
                 self._producer.send_columns(
                     part.topic,
