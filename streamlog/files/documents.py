@@ -81,11 +81,11 @@ class Documents:
         """Return whether a line belongs to the open document. `text` is the line without its whitespace."""
         if _indent(line) > self._indent or text[0] in b",:]}":
             return True
-        previous = self._open[self._last_index].rstrip(_WHITESPACE)
-        if self._last_index:  # parsing the document again for each line would take quadratic time
+        previous = self._open[self._last_index].strip(_WHITESPACE)
+        if self._last_index or previous[0] in b"[":  # parsing again for each line would take quadratic time
             return previous[-1] in b",:[{"
         both = previous + b"\n" + text
-        return is_json(both) or _is_beginning(both.lstrip(_WHITESPACE))
+        return is_json(both) or _is_beginning(both)
 
     def _abandon(self, found: Entries) -> None:
         """End a truncated document. It may have taken the next document for a value."""
