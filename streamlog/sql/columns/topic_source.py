@@ -29,7 +29,7 @@ from msgspec.structs import replace
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.schemas import may_have_schemas
-from streamlog.client.cluster.staleness import CHECK_SECONDS, AddedPartitions
+from streamlog.client.cluster.staleness import AddedPartitions
 from streamlog.columns import Columns
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
@@ -132,9 +132,10 @@ class TopicSource:
                 regardless of the records added or deleted since.
             semantics: The version of the rules for a stored query, or None for a new one.
             event_time: The column that replaces the timestamps of the records.
-            cluster: The cluster whose schema registry may determine the columns.
+            cluster: The cluster whose schema registry may determine the columns, and that reports added partitions.
         """
         self.name, self.partitions, self.event_time = topic, partitions, event_time
+        self._cluster = cluster
         self.semantics = SEMANTICS if semantics is None else semantics
         self._make_consumer, self._nonce = make_consumer, nonce
         self.is_declared = layout is not None
@@ -405,10 +406,12 @@ class TopicSource:
         with self._make_consumer(stop_at_end=not follows, isolation_level="read_committed") as consumer:
             consumer.assign(partitions)
             consumer.seek_to_beginning(partitions)
-            added = AddedPartitions(self._cluster, consumer) if follows else None
+            added = (
+                AddedPartitions(self._cluster, consumer) if follows and self._cluster is not None else None
+            )
             while not consumer.at_end:
                 check_cancelled()
-                parts = consumer.poll_columns(CHECK_SECONDS, max_records=count, fields=fields)
+                parts = consumer.poll_columns(max_records=count, fields=fields)
                 yield from parts
                 if added is not None:
                     added.assign(bool(parts))
