@@ -19,7 +19,8 @@ SELECT action_timing = 'BEFORE' AND event_manipulation = 'INSERT' FROM informati
 WHERE event_object_schema = COALESCE(:schema, DATABASE()) AND event_object_table = :name""",
 }
 """For each trigger or rule of a table and its partitions, whether it runs before a row is inserted."""
-_SQLITE_DEFINITIONS: Final = "SELECT type, sql FROM sqlite_master WHERE tbl_name = :name COLLATE NOCASE AND type IN ('table', 'trigger')"
+_SQLITE_DEFINITIONS: Final = """
+SELECT type, sql FROM sqlite_master WHERE tbl_name = :name COLLATE NOCASE AND type IN ('table', 'trigger')"""
 _SQLITE_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\b", re.IGNORECASE)
 _SQLITE_BEFORE_INSERT: Final = re.compile(r"(?<!\sAFTER)\sINSERT\s+ON\b", re.IGNORECASE)
 

@@ -13,7 +13,7 @@ import pytest
 
 import streamlog
 from streamlog import connectors
-from streamlog.connectors.files import file_source
+from streamlog.connectors.files import file_identity, file_source
 from streamlog.errors import ConfigError
 from tests.connectors.conftest import run_and_kill, values
 
@@ -593,7 +593,7 @@ def test_idle_incomplete_document_is_reported(
 def test_change_of_equal_length_makes_a_new_log(
     logs: Path, copy, caplog, monkeypatch, limit, changed, more
 ) -> None:
-    monkeypatch.setattr("streamlog.connectors.files.file_identity.COMPARED_BYTES_MAX", limit)
+    monkeypatch.setattr(file_identity, "COMPARED_BYTES_MAX", limit)
     for start in (0, 50):
         append(logs / "a.log", text(start, start + 50))
         assert copy() == lines(start, start + 50)
