@@ -197,12 +197,15 @@ class Logs:
             number = self.of_file(file)
             if number is None:
                 continue
-            self._homeless.discard(number)
+            path = self[number]["path"]
+            # Rotation never moves a log back, so that is probably a new file in a reused inode.
+            if path == file.path or not is_named_after(path, file.path):
+                self._homeless.discard(number)
             try:
                 if unchanged.get(file.path) != file:
                     self._verify(file)
             except (OSError, StreamlogError):  # this is reported when the file is read
-                if file.path != self[number]["path"]:  # the inode may have been reused
+                if file.path != path:  # the inode may have been reused
                     self._homeless.add(number)
 
     def end_scan(self, origins: Mapping[str, tuple[str, int]]) -> None:
