@@ -249,7 +249,9 @@ class Logs:
         if number is not None:
             log = self[number]
             is_reused = file.path.endswith(COMPRESSED) and not log["path"].endswith(COMPRESSED)
-            if is_reused or not holds(file, log):
+            # A file that was listed as empty may have been given the same first lines since.
+            was_emptied = not file.size and last_mark(log).position and file not in self._verified
+            if is_reused or not holds(file, log) or (was_emptied and os.path.getsize(file.path)):
                 self._detach(number)
                 return False
         self._verified.add(file)
