@@ -13,8 +13,8 @@ gets its default in a new row, and is set to NULL if it has none.
 Foreign keys and unique columns can make a batch fail in one order and succeed in another. The sink tries, each
 in its own transaction:
 
- 1. the last change to each row, with referenced rows first, which takes few statements;
- 2. every change in the order of the records;
+ 1. the changes that no later one replaces, with referenced rows first, which takes few statements;
+ 2. every change in the order of the records, which is tried first if a table has triggers;
  3. both again with more records, because a referenced row or the rest of a transaction may follow;
  4. for change data capture, both again without foreign key checks, which the source database has performed;
  5. the changes under savepoints, to identify the records that must be rejected.
@@ -34,7 +34,7 @@ from streamlog.connectors.databases.databases import Database, DependencyError, 
 from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
-from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, net_changes
+from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
 from streamlog.connectors.databases.table_definitions import TableDefinitions
@@ -91,7 +91,7 @@ class SqlSink:
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
-        self._has_warned = False
+        self._warned: set[str] = set()
         self._has_checked_keys = False
         sa = database.sa
         self._offsets = offsets = sa.table(
@@ -229,7 +229,8 @@ class SqlSink:
 
     def _by_table(self, records: list[Record]) -> dict[str, list[RowEntry]]:
         by_table: dict[str, list[RowEntry]] = {}
-        for entry in map(entry_of, records):
+        for record in records:
+            entry = entry_of(record, self._warn_of_encoding)
             by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
         return by_table
 
@@ -337,7 +338,7 @@ class SqlSink:
         return True
 
     def _apply(self, changes: list[Change], positions: Mapping[str, int], is_checked: bool = True) -> None:
-        """Apply the net changes, or else all changes in order. Raise `ValueError` if one is rejected."""
+        """Apply the changes in an order without conflicts. Raise `ValueError` if one is rejected."""
 
         def attempt(ordered: list[Change]) -> None:
             with self._transaction(positions) as connection:
@@ -349,14 +350,14 @@ class SqlSink:
                     )
                 RowWriter(self._database, connection).apply(ordered)
 
-        net = net_changes(changes)
+        first, *others = orders_to_try(changes)
         try:
-            attempt(changes if net is None else net)
+            attempt(first)
         except RowConflictError as error:
-            if net is None:
+            if not others:
                 raise
             try:
-                attempt(changes)
+                attempt(others[0])
             except ValueError:
                 if isinstance(error, DependencyError):
                     raise error from None
@@ -376,15 +377,16 @@ class SqlSink:
             if "session_replication_role" not in str(error):
                 raise
             self._warn_once(
-                f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
+                "order", f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
             )
             return False
         finally:
             if self._database.dialect == "mysql":
                 self._database.close()  # the setting lasts for the session
         self._warn_once(
+            "order",
             "captured changes violate a constraint in the order in which they arrive, "
-            "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)"
+            "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)",
         )
         return True
 
@@ -429,9 +431,16 @@ class SqlSink:
                 return
         raise ConnectionError("another worker has written these records")
 
-    def _warn_once(self, message: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
+    def _warn_of_encoding(self, record: Record) -> None:
+        self._warn_once(
+            f"encoding of {record.topic}",
+            f"topic {record.topic!r} has bytes that are not UTF-8, first at offset {record.offset} of partition "
+            f"{record.partition}. They are stored as U+FFFD; to keep them, convert the records with transform=",
+        )
+
+    def _warn_once(self, problem: str, message: str) -> None:
+        if problem not in self._warned:
+            self._warned.add(problem)
             Logger("streamlog.connectors").log(WARNING, "%s", message)
 
 

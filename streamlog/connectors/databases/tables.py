@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from streamlog.connectors.databases import mysql
+from streamlog.connectors.databases import mysql, truncating_types
 from streamlog.connectors.databases.column_values import (
     AnyValue,
     Converter,
@@ -18,10 +18,11 @@ from streamlog.connectors.databases.column_values import (
     json_text,
     mariadb_json,
     with_precision,
+    without_domains,
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ORIGIN, Fields, RowEntry
-from streamlog.connectors.databases.key_equality import KeyEquality, without_domains
+from streamlog.connectors.databases.key_equality import KeyEquality
 from streamlog.connectors.databases.row_shapes import shape_of
 from streamlog.connectors.databases.sqlite_keys import (
     Spellings,
@@ -30,6 +31,7 @@ from streamlog.connectors.databases.sqlite_keys import (
     untyped_spellings,
 )
 from streamlog.connectors.databases.table_names import TableName, stored_name
+from streamlog.connectors.databases.triggers import triggers_of
 from streamlog.errors import ConnectorError
 
 INFERRED: Final = "streamlog_inferred_types"
@@ -159,6 +161,7 @@ class Target:
             sa.text(_POSTGRESQL_WRITE_RULES), names
         )
         self.allows_upsert = not self.computed_keys and not has_rules  # a rule forbids ON CONFLICT
+        self.triggers = triggers_of(database, connection, names)
         self._prepare_columns(database, widened or {})
         self.has_quoted_keys = False
         kind = self.types[self.keys[0]] if len(self.keys) == 1 else None
@@ -197,6 +200,9 @@ class Target:
             self._json_columns = {
                 n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])
             }
+        if database.dialect == "postgresql":
+            for column in self.table.columns:
+                truncating_types.add_check(database, connection, column)
         for kind in filter(is_money, self.types.values()):
             kind.scale = connection.scalar(sa.text("SELECT scale(CAST(CAST(0 AS money) AS numeric))"))
 
@@ -294,7 +300,7 @@ class Target:
             str(column.name) for column in writable if not column.nullable and column.server_default is None
         }.difference(self._generated)
         """The columns without which a row cannot be inserted."""
-        is_loadable = self.allows_copy and (self.allows_upsert or not self.keys)
+        is_loadable = self.allows_copy and (not self.keys or (self.allows_upsert and not self.triggers.exist))
         self.shape = shape_of(sa, table, self.keys, self.converters) if is_loadable else None
         self._parsed = {name for name, kind in self.types.items() if is_parsed_type(sa, kind)}
         self._origin = [(name, index) for index, name in enumerate(ORIGIN) if name in self.types]
@@ -355,8 +361,9 @@ class Target:
             try:
                 row[name] = None if value is None else converters[name](value)
             except ValueError:
+                kind = getattr(self.types[name], "declared", self.types[name])
                 raise ColumnTypeError(
-                    f"column {name!r} is {self.types[name]}, and does not hold {json_text(value):.80}"
+                    f"column {name!r} is {kind}, and does not hold {json_text(value):.80}"
                 ) from None
         return row
 

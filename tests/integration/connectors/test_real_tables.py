@@ -20,8 +20,10 @@ from tests.connectors.databases.helpers import (
     rejected,
     run,
     send,
+    send_in_order,
     send_records,
 )
+from tests.connectors.databases.test_batches import add_trigger
 from tests.integration.connectors.test_sql_servers import only_mariadb, only_postgresql, postgresql, url
 
 __all__ = ["cluster", "postgresql", "url"]
@@ -521,3 +523,43 @@ def test_table_with_a_rule_is_updated(cluster, url: str) -> None:
     send(cluster, "t", *((b"%d" % id, {"id": id, "n": 1}) for id in range(60)))  # enough for a bulk load
     export(cluster, url, "t")
     assert run(url, "SELECT sum(n), (SELECT id FROM audit) FROM t") == [(60, 7)]
+
+
+def test_insert_trigger_changes_only_new_rows(cluster, url: str) -> None:
+    run(url, "CREATE TABLE t (id INT PRIMARY KEY, status TEXT)")
+    assign = "SET" if url.startswith("mysql") else ""
+    add_trigger(url, "BEFORE INSERT", f"{assign} NEW.status = 'new'; {assign} NEW.id = abs(NEW.id)")
+    if not assign:
+        add_trigger(url, "BEFORE UPDATE", "IF NEW = OLD THEN RETURN NULL; END IF")
+    send_in_order(cluster, *((key, {"status": "paid"}) for key in (b"1", b"1", b"1", b"-2", b"-2")))
+    export(cluster, url, "t")
+    assert run(url, "SELECT * FROM t ORDER BY id") == [(1, "paid"), (2, "new")]
+
+
+@only_postgresql
+@pytest.mark.parametrize("count", [1, 60])  # the second is a bulk load
+@pytest.mark.parametrize(
+    ("kind", "valid", "stored", "invalid"),
+    [
+        ("numeric", "1.5", "1.5", "007"),
+        ("numeric(9, 3)", 1.234, "1.234", "1.234"),
+        ("name", "x" * 63, "x" * 63, "é" * 32),
+        ("label", "ab", "ab", "x" * 64),
+        ('"char"', "a", "a", "abc"),
+        ('"char"[]', ["a"], "{a}", ["é"]),
+        ("interval day", 2, "2 days", "48 hours"),
+        ("interval year", "P2Y", "2 years", "18 months"),
+        ("daterange", "empty", "empty", "[2026-01-01 10:00,)"),
+        ("span", "[2026-01-01T10:00+02:00,infinity)", "[2026-01-01 08:00,infinity)", "[03/04/2026,)"),
+        ("tstzrange", '["2026-01-01 10:00",)', "[2026-01-01 10:00Z,)", "[today,)"),
+        ("tsmultirange", "{(,2026-01-01T10:00+02], [2027-01-01,)}", "{(,2026-01-01 08:00],[2027-01-01,)}", 5),
+    ],
+)
+def test_value_is_stored_unchanged_or_rejected(
+    cluster, url: str, kind, valid, stored, invalid, count, monkeypatch
+) -> None:
+    monkeypatch.setenv("PGTZ", "Asia/Tokyo")
+    run(url, "CREATE DOMAIN label AS name", "CREATE DOMAIN span AS tsrange", f"CREATE TABLE t (v {kind})")
+    send_in_order(cluster, *[(None, {"v": valid})] * count, (None, {"v": invalid}))
+    assert rejected(cluster, url) == [None]
+    assert run(url, f"SELECT v = CAST('{stored}' AS {kind}) FROM t") == [(True,)] * count
