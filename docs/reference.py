@@ -279,7 +279,7 @@ ADVICE = {
     "GroupSubscribedToTopicError": "First close the members that are subscribed to the topic.",
     "IllegalGenerationError": "Rejoin the group. See `CommitFailedError`, which this error causes.",
     "IllegalStateError": "The message names the call that must come first, or the one that conflicts.",
-    "InconsistentGroupProtocolError": "Give all members the same `group.protocol` and a common `partition_assignment_strategy`.",
+    "InconsistentGroupProtocolError": "Give all members a common `group.protocol` and `partition_assignment_strategy`.",
     "IneligibleReplicaError": "Internal: the leader proposes a different ISR.",
     "InvalidGroupIdError": 'Use `cluster.consumer_group("name", ...)`.',
     "InvalidPartitionsError": "Use at least 1. When adding partitions, use more than the current number.",
