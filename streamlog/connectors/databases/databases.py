@@ -158,6 +158,13 @@ class Database:
             return not state.startswith(_POSTGRESQL_TRANSIENT)
         return state.startswith(_POSTGRESQL_INVALID_ROW)
 
+    def lock_definition(self, connection: Any, table: str) -> None:
+        """Keep other sinks from creating or altering a table until the end of a PostgreSQL transaction."""
+        if self.dialect == "postgresql":
+            connection.execute(
+                self.sa.select(self.sa.func.pg_advisory_xact_lock(self.sa.func.hashtext(table)))
+            )
+
     def folded(self, name: str) -> str:
         """Return a column name in lower case. SQLite ignores the case of ASCII letters only."""
         return name.encode().lower().decode() if self.dialect == "sqlite" else name.lower()

@@ -21,6 +21,7 @@ from streamlog.connectors.running.schema_headers import (
 from streamlog.files.column_types import types_of
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.record import Record
+from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import DECODER
 
 KEY: Final = "key"
@@ -84,6 +85,24 @@ class RowEntry(msgspec.Struct, gc=False):
     def new_key(self) -> Fields | None:
         """For the tombstone that an update of the primary key produces, the key that replaces it."""
         return _object(dict(self.record.headers).get(NEW_KEY) or b"", DECODER)
+
+
+class ReplacementWarner:
+    """An `OnReplaced` function that warns once for each topic."""
+
+    def __init__(self) -> None:
+        self._topics: set[str] = set()
+
+    def __call__(self, record: Record) -> None:
+        if record.topic not in self._topics:
+            self._topics.add(record.topic)
+            message = (
+                "topic %r has bytes that are not UTF-8, first at offset %d of partition %d. They are stored as "
+                "U+FFFD; to keep them, convert the records with transform="
+            )
+            Logger("streamlog.connectors").log(
+                WARNING, message, record.topic, record.offset, record.partition
+            )
 
 
 def fields_of(record: Record, decoder: Any, on_replaced: OnReplaced = None) -> Fields:

@@ -50,6 +50,7 @@ _INVALID_ROW: Final = frozenset(
 )
 TRANSIENT: Final = frozenset(
     {
+        1050,  # another sink has just created the table
         *(
             0,
             1053,

@@ -31,7 +31,13 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
-from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
+from streamlog.connectors.databases.entries import (
+    ReplacementWarner,
+    RowEntry,
+    entry_of,
+    is_captured,
+    table_of,
+)
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
@@ -91,7 +97,8 @@ class SqlSink:
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
-        self._warned: set[str] = set()
+        self._has_warned = False
+        self._warn_of_encoding = ReplacementWarner()
         self._has_checked_keys = False
         sa = database.sa
         self._offsets = offsets = sa.table(
@@ -113,8 +120,7 @@ class SqlSink:
         self._targets, self._names = {}, {}
         sa = self._database.sa
         with self._database.transaction() as connection:
-            if self._database.dialect == "postgresql":  # concurrent CREATE TABLE statements would fail
-                connection.execute(sa.select(sa.func.pg_advisory_xact_lock(sa.func.hashtext(OFFSETS))))
+            self._database.lock_definition(connection, OFFSETS)
             sa.Table(
                 OFFSETS,
                 sa.MetaData(),
@@ -377,14 +383,13 @@ class SqlSink:
             if "session_replication_role" not in str(error):
                 raise
             self._warn_once(
-                "order", f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
+                f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
             )
             return False
         finally:
             if self._database.dialect == "mysql":
                 self._database.close()  # the setting lasts for the session
         self._warn_once(
-            "order",
             "captured changes violate a constraint in the order in which they arrive, "
             "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)",
         )
@@ -431,16 +436,9 @@ class SqlSink:
                 return
         raise ConnectionError("another worker has written these records")
 
-    def _warn_of_encoding(self, record: Record) -> None:
-        self._warn_once(
-            f"encoding of {record.topic}",
-            f"topic {record.topic!r} has bytes that are not UTF-8, first at offset {record.offset} of partition "
-            f"{record.partition}. They are stored as U+FFFD; to keep them, convert the records with transform=",
-        )
-
-    def _warn_once(self, problem: str, message: str) -> None:
-        if problem not in self._warned:
-            self._warned.add(problem)
+    def _warn_once(self, message: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
             Logger("streamlog.connectors").log(WARNING, "%s", message)
 
 

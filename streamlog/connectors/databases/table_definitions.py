@@ -70,6 +70,7 @@ class TableDefinitions:
             ConnectorError: Columns are missing and `auto_evolve` is not set. The message contains the
                 statements that add them.
         """
+        self._database.lock_definition(connection, name.name)
         if not self._sa.inspect(connection).has_table(name.name, name.schema):
             types = self._inferred_types(entries)
             if not types:

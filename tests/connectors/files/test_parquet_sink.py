@@ -282,3 +282,10 @@ def test_columns_follow_later_csv_rows(export, lake: Path) -> None:
     assert column(lake, "n") == ["1", "about 2"]
     assert column(lake, "day") == [datetime(2024, 3, 1), datetime(2024, 3, 1, 10)]
     assert column(lake, "price") == ["9.50", "1.50"]
+
+
+def test_invalid_utf8_gives_one_warning(cluster, export, caplog) -> None:
+    cluster.create_topic("t", partitions=2)
+    paths = export(b"M\xfcller", b"M\xf6ller")
+    assert [row["value"] for path in paths for row in rows(path)] == ["M\ufffdller"] * 2
+    assert caplog.text.count("not UTF-8") == 1

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import random
+import threading
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, suppress
 from decimal import Decimal
 
 import pytest
@@ -430,3 +431,23 @@ def test_postgresql_guesses_no_date_or_zone(cluster, url: str) -> None:
         ("2026-04-03", "2026-01-05 10:00:00")
     ]
     assert len(dead_letters(cluster)) == 2
+
+
+@pytest.mark.parametrize("name", ["streamlog_offsets", "merged"])
+def test_sinks_that_start_together_create_a_table_once(cluster, url: str, name: str, request) -> None:
+    barrier = threading.Barrier(2)
+
+    def wait_for_other_sink(table, *_, **__) -> None:
+        if table.name == name:
+            with suppress(threading.BrokenBarrierError):  # A lock may keep the other sink away.
+                barrier.wait(2)
+
+    sa.event.listen(sa.Table, "before_create", wait_for_other_sink)
+    request.addfinalizer(lambda: sa.event.remove(sa.Table, "before_create", wait_for_other_sink))
+    with connectors.Worker(cluster) as worker:
+        for number in range(2):
+            topic = cluster.create_topic(f"t{number}", partitions=2).name
+            send(cluster, topic, (topic.encode(), {"n": number}))
+            worker.sink(topic, connectors.sql(url, "merged"), topic)
+        worker.run(stop_at_end=True)
+    assert run(url, "SELECT n FROM merged ORDER BY n") == [(0,), (1,)]
