@@ -248,9 +248,11 @@ class ProtobufClass(Model):
         return Writer(schema, parsed.codec(indexes), indexes)
 
     def encoder(self, codec: Codec) -> Callable[[Any], bytes]:
+        messages: Any = codec
+
         def encode(value: Any) -> bytes:
             if isinstance(value, self.cls):
-                data: bytes = value.SerializeToString(deterministic=True)
+                data: bytes = messages.serialized(value)
                 return data
             if not isinstance(value, Mapping):
                 raise unexpected(self.cls.__name__, value)

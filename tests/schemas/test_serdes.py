@@ -286,3 +286,13 @@ def test_missing_extra_is_named(monkeypatch, module, make, extra):
 def test_unsupported_arguments_are_rejected(make, message):
     with pytest.raises(errors.ConfigError, match=message):
         make()
+
+
+def test_protobuf_that_is_too_deep_to_read_is_not_written(cluster):
+    cluster.schemas.register("a-value", 'syntax="proto3"; message R { map<string, R> n = 1; }', "PROTOBUF")
+    bound, values = serde.SCHEMA.bind(cluster, "a"), [{"n": {}}]
+    for _ in range(60):
+        values.append({"n": {"k": values[-1]}})
+    assert bound.deserialize(bound.serialize(values[45])) == values[45]
+    with pytest.raises(errors.SerializationError, match="100 levels"):
+        bound.serialize(values[60])

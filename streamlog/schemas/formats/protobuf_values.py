@@ -17,6 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
+from google.protobuf.message import DecodeError
 
 from streamlog.errors.wording import closest
 from streamlog.schemas.formats.expansion import Expansion, Nested
@@ -32,6 +33,8 @@ from streamlog.values.shapes import (
 )
 from streamlog.values.times import EPOCH
 
+_DEPTH_MAX: Final = 100
+"""The levels of messages that the `protobuf` library parses. An entry of a map is a message too."""
 _KINDS: Final = {
     FieldDescriptor.CPPTYPE_BOOL: "boolean",
     FieldDescriptor.CPPTYPE_INT32: "int",
@@ -155,8 +158,24 @@ class MessageCodec(Codec):
         _fill(message, value)
         if not message.IsInitialized():
             raise Misfit("it is required", message.FindInitializationErrors()[0])
+        return self.serialized(message)
+
+    def serialized(self, message: Any) -> bytes:
+        """Return the bytes of a message. Raise Misfit if it is nested too deeply to be parsed."""
         data: bytes = message.SerializeToString(deterministic=True)
+        if len(data) >= _DEPTH_MAX and self._may_be_too_deep:
+            try:
+                self._class.FromString(data)
+            except DecodeError:
+                raise Misfit(f"it has more than {_DEPTH_MAX} levels of messages and map entries") from None
         return data
+
+    @cached_property
+    def _may_be_too_deep(self) -> bool:
+        level = {self.descriptor}
+        for _ in range(_DEPTH_MAX):
+            level = {field.message_type for message in level for field in message.fields} - {None}
+        return bool(level)
 
     def encode_json(self, document: Any) -> bytes:
         return self.encode(_message_from_json(self.descriptor, document))
