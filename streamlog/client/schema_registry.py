@@ -42,6 +42,7 @@ class RegisteredSchema(msgspec.Struct, frozen=True):
         context: The context of Confluent's registry in which the id is valid, such as `".staging"`.
         rules: The name and type of each rule of Confluent's registry that writers must apply, such as the
             encryption of a field. streamlog applies none, so it does not write with a schema that has any.
+        reader_rules: Likewise, the rules that only readers apply, such as migrations. Reading logs a warning.
     """
 
     id: int
@@ -54,6 +55,7 @@ class RegisteredSchema(msgspec.Struct, frozen=True):
     deleted: bool = False
     context: str = "."
     rules: tuple[str, ...] = ()
+    reader_rules: tuple[str, ...] = ()
 
 
 class Compatibility(msgspec.Struct, frozen=True):

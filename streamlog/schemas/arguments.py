@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -18,6 +19,8 @@ NUMBER_MAX: Final = 2**31 - 1
 SUBJECT_CHARS_MAX: Final = 500
 REFERENCES_MAX: Final = 200
 """The number of schemas that one may depend on, directly or indirectly."""
+_NOT_IN_SUBJECTS: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\ud800-\udfff]")
+"""Control characters and surrogates. The subjects of other registries can have any other character."""
 
 
 class Candidate(NamedTuple):
@@ -62,7 +65,11 @@ def references_of(references: References) -> tuple[SchemaReference, ...]:
 
 def checked_subject(subject: object) -> str:
     """Return a subject's name. Raise SchemaRegistryError if it cannot be one."""
-    if not isinstance(subject, str) or not 0 < len(subject) <= SUBJECT_CHARS_MAX or not subject.isprintable():
+    if (
+        not isinstance(subject, str)
+        or not 0 < len(subject) <= SUBJECT_CHARS_MAX
+        or _NOT_IN_SUBJECTS.search(subject)
+    ):
         raise SchemaRegistryError(
             f"invalid subject {subject!r:.80}: expected 1 to {SUBJECT_CHARS_MAX} printable characters",
             error_code=42208,

@@ -28,20 +28,23 @@ class _Rule(msgspec.Struct):
 
 
 class _RuleSet(msgspec.Struct, rename="camel"):
-    """It omits the migration rules, which only readers apply."""
-
     domain_rules: list[_Rule] | None = None
     encoding_rules: list[_Rule] | None = None
+    migration_rules: list[_Rule] | None = None
     enable_at: str | None = None
 
-    def for_writers(self) -> tuple[str, ...]:
-        """Describe the rules that a client must apply when it writes."""
+    def for_clients(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Describe the rules that a client must apply when it writes, and those that only readers apply."""
         if self.enable_at in ("GATEWAY", "SERVER", "NONE"):
-            return ()
+            return (), ()
         rules = [*(self.domain_rules or ()), *(self.encoding_rules or ())]
-        return tuple(
-            f"{rule.name} ({rule.type})" for rule in rules if not rule.disabled and rule.mode != "READ"
-        )
+        writing = [rule for rule in rules if rule.mode != "READ"]
+        reading = [rule for rule in rules if rule.mode == "READ"] + (self.migration_rules or [])
+        return _described(writing), _described(reading)
+
+
+def _described(rules: list[_Rule]) -> tuple[str, ...]:
+    return tuple(f"{rule.name} ({rule.type})" for rule in rules if not rule.disabled)
 
 
 class SchemaDocument(msgspec.Struct, rename="camel"):
@@ -71,7 +74,7 @@ class SchemaDocument(msgspec.Struct, rename="camel"):
             version,
             subject is not None and bool(self.deleted),
             context,
-            self.rule_set.for_writers() if self.rule_set else (),
+            *(self.rule_set.for_clients() if self.rule_set else ((), ())),
         )
 
 

@@ -290,3 +290,17 @@ def test_malformed_response_is_an_error():
                 with pytest.raises(errors.SchemaRegistryUnavailableError, match="response is invalid"):
                     call()
         assert len(server.requests) == 3
+
+
+@pytest.mark.parametrize(("kind", "mode"), [("domainRules", "READ"), ("migrationRules", "UPGRADE")])
+def test_rule_for_readers_gives_a_warning(confluent, caplog, kind, mode):
+    confluent.rule_sets[1] = {kind: [{"name": "scale", "type": "CEL", "mode": mode}]}
+    with confluent.connect() as cluster:
+        bound = serde.avro(Order).bind(cluster, "orders")
+        assert bound.deserialize(bound.serialize(Order(1))) == Order(1)
+    assert "read as stored: scale (CEL)" in caplog.text
+
+
+def test_subject_may_have_a_no_break_space(registry):
+    registry.register("a\xa0b", MONEY)
+    assert [registry.get(name).subject for name in registry.subjects()] == ["a\xa0b"]
