@@ -94,6 +94,9 @@ class EmbeddedRegistry(Registry):
     def subjects(self, *, deleted: bool = False) -> list[str]:
         return self.log.read(lambda state: rules.subjects(state, deleted))
 
+    def subjects_of(self, id: int) -> list[str]:
+        return self.log.read(lambda state: [subject for subject, _ in state.uses.get(id, ())])
+
     def versions(self, subject: str, *, deleted: bool = False) -> list[int]:
         name = checked_subject(subject)
         return [

@@ -9,7 +9,7 @@ zigzag varints. A single zero stands for the first message.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
@@ -116,6 +116,21 @@ def with_header_frames(
         return column
     pairs = zip(column, headers, strict=True)
     return [with_header_frame(data, own, name) if own and data is not None else data for data, own in pairs]
+
+
+def with_replaced_ids(
+    column: Sequence[bytes | None], headers: Sequence[Headers] | None, name: str, new: Mapping[bytes, bytes]
+) -> tuple[list[bytes | None], Sequence[Headers] | None]:
+    """Replace the id frames of a column. Each is in the header called `name`, or else in the data."""
+
+    def replaced(data: bytes | None) -> bytes | None:
+        return new[data[:ID_BYTES]] + data[ID_BYTES:] if data and data[:ID_BYTES] in new else data
+
+    pairs = zip(column, headers or [()] * len(column), strict=True)
+    column = [data if dict(own).get(name) else replaced(data) for data, own in pairs]
+    return column, headers and [
+        tuple((key, replaced(value) if key == name else value) for key, value in own) for own in headers
+    ]
 
 
 def self_contained(columns: Columns, names: Iterable[str]) -> Columns:

@@ -62,16 +62,24 @@ class Registry(SchemaRegistry):
         except SchemaNotFoundError:
             return None
 
+    def subjects_of(self, id: int) -> list[str]:
+        """Return the subjects that have, or had, the schema with an id."""
+        raise NotImplementedError
+
+    def references(self, schema: RegisteredSchema) -> tuple[SchemaReference, ...]:
+        """Return a schema's references in the form that has the same meaning in this context."""
+        return schema.references
+
     def dependencies(self, references: tuple[SchemaReference, ...]) -> Dependencies:
         """Return the schemas that references lead to."""
         return dependencies_of(references, lambda subject, version: self.get(subject, version, deleted=True))
 
     def _parse(self, schema: RegisteredSchema) -> Parsed:
-        if schema.rules:
+        if rules := schema.rules + schema.reader_rules:
             message = (
                 "the schema %d has rules that streamlog does not apply, so values are read as stored: %s"
             )
-            Logger("streamlog.schemas").log(WARNING, message, schema.id, ", ".join(schema.rules))
+            Logger("streamlog.schemas").log(WARNING, message, schema.id, ", ".join(rules))
         return parse(
             schema.type, schema.schema, self.in_context(schema.context).dependencies(schema.references)
         )

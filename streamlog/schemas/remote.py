@@ -58,6 +58,10 @@ class _ContextId(msgspec.Struct):
     context: str = DEFAULT_CONTEXT
 
 
+class _Use(msgspec.Struct):
+    subject: str
+
+
 class _Verdict(msgspec.Struct):
     is_compatible: bool
     messages: tuple[str, ...] | None = None
@@ -205,19 +209,19 @@ class RemoteRegistry(Registry):
                 failure = error
         raise failure
 
+    def references(self, schema: RegisteredSchema) -> tuple[SchemaReference, ...]:
+        if schema.context == self._context:
+            return schema.references
+        # A reference without a context is in that of the schema that has it.
+        return tuple(
+            one if one.subject.startswith(":.") else one._replace(subject=f":{schema.context}:{one.subject}")
+            for one in schema.references
+        )
+
     def dependencies(self, references: tuple[SchemaReference, ...]) -> Dependencies:
         def referenced(subject: str, version: int) -> RegisteredSchema:
             schema = self._despite_lag(partial(self._version, subject, version, True), LAG_ATTEMPTS)
-            if schema.context == self._context:
-                return schema
-            # A reference without a context is in that of the schema that has it.
-            qualified = [
-                one
-                if one.subject.startswith(":.")
-                else one._replace(subject=f":{schema.context}:{one.subject}")
-                for one in schema.references
-            ]
-            return replace(schema, references=tuple(qualified))
+            return replace(schema, references=self.references(schema))
 
         return dependencies_of(references, referenced)
 
@@ -269,6 +273,17 @@ class RemoteRegistry(Registry):
 
     def subjects(self, *, deleted: bool = False) -> list[str]:
         return sorted(self._request("GET", "subjects", result=list[str], query={"deleted": deleted}))
+
+    def subjects_of(self, id: int) -> list[str]:
+        path = ("schemas", "ids", id, "versions")
+        uses = self._request(
+            "GET",
+            *path,
+            result=list[_Use],
+            query={"subject": self._prefix, "deleted": True},
+            is_optional=True,
+        )
+        return [use.subject for use in uses]
 
     def versions(self, subject: str, *, deleted: bool = False) -> list[int]:
         path = ("subjects", self._qualified(subject), "versions")

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 from warnings import warn
@@ -37,7 +37,6 @@ class Bound:
         self._writing: tuple[bytes, Callable[[Any], bytes]] | None = None
         self._reading: dict[bytes, tuple[Decode, int, RegisteredSchema]] = {}
         """For each frame including its message indexes: the decoder, the frame's size and the schema."""
-        self._adopted: set[int] = set()
         self.has_text_decimals = False
         self.shape: TypeShape = ANY
         """The type that it writes, once it is prepared."""
@@ -103,29 +102,6 @@ class Bound:
             return prefix + data
         headers.append((self.header, prefix))
         return data
-
-    def adopt(self, column: Sequence[bytes | None]) -> None:
-        """Register the schemas of data that is written to the topic unchanged."""
-        found = self._registry.decoder.schemas({frames.frame_of(data) for data in column if data})
-        for schema in sorted(found.values(), key=lambda schema: schema.id):
-            if schema.id in self._adopted:
-                continue
-            latest = self._registry.latest(self.subject)
-            check_rules(latest, schema.rules)
-            if self._serde.auto_register and not self._is_superseded(schema, latest):
-                added = self._registry.register(self.subject, schema.schema, schema.type, schema.references)
-                check_rules(added, schema.rules)
-            self._adopted.add(schema.id)
-
-    def _is_superseded(self, schema: RegisteredSchema, latest: RegisteredSchema | None) -> bool:
-        """Return whether the subject's latest version is newer than a schema, and can read its data.
-
-        Partitions are read at different speeds. Registering the older schema now would make it the latest.
-        """
-        if latest is None or latest.id < schema.id or latest.type != schema.type:
-            return False
-        decoder = self._registry.decoder
-        return not decoder.parsed(latest).problems(decoder.parsed(schema))
 
     # -- reading -----------------------------------------------------------------------------------------
 

@@ -234,7 +234,7 @@ class Streams(SuggestsNames):
         if is_shared and identity in self._sources:
             return self._sources[identity]
         program = self.program
-        format, key_format = program.format(value, "value"), program.format(key, "key", topic)
+        format, key_format = program.format(value, "value", topic), program.format(key, "key", topic)
         column = None if timestamp is None else ColumnFunction(timestamp, "timestamp")
         max_ahead_ms = None if max_ahead is None else duration_ms(max_ahead, "max_ahead")
         node = program.add(source(topic, format, key_format, column, max_ahead_ms))
@@ -290,7 +290,7 @@ class Streams(SuggestsNames):
             raise unknown_argument(Streams.table, others)
         _check_topic(topic)
         program = self.program
-        format, key_format = program.format(value, "value"), program.format(key, "key", topic)
+        format, key_format = program.format(value, "value", topic), program.format(key, "key", topic)
         spec = StoreSpec(store or topic, format, key_format, source_topic=topic, table_topic=topic)
         read = program.add(source(topic, format, key_format, None))
         return program.table(program.add(kept(read, spec, "table")), key_format, format)
@@ -328,7 +328,7 @@ class Streams(SuggestsNames):
         program = self.program
         spec = StoreSpec(
             store or topic,
-            program.format(value, "value"),
+            program.format(value, "value", topic),
             program.format(key, "key", topic),
             source_topic=topic,
         )

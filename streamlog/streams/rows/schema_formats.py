@@ -3,6 +3,7 @@
 Within an application, every value begins with the id of its schema, so that it can be stored and repartitioned
 without its headers. An id in a header is moved there when the record is read, and back when it is written.
 Values that the application itself encodes for state or repartitioning use the subject `APPLICATION-NAME-value`.
+The `subject` of an input's serde describes only that input, so no schema of a value or an output is added to it.
 """
 
 from __future__ import annotations
@@ -14,11 +15,15 @@ from functools import cached_property, partial
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
+from streamlog.schemas.adoption import Adoption
+from streamlog.schemas.documents import context_of
 from streamlog.schemas.registry import Registry, check_rules, prefix_of, registry_of
 from streamlog.schemas.serdes import Bound
 from streamlog.streams.rows.formats import Bytes, Format, exact_format
@@ -55,11 +60,13 @@ class SchemaFormat(Format):
         super().__init__(codec.name, serde.Serde(self._encode_one, self._decode_one))
         self.serde, self._is_key, self._cluster = codec, is_key, cluster
         self.topic = topic
-        """The input topic whose keys it reads."""
+        """The input topic that it reads."""
+        self.has_input_subject = topic is not None and codec.subject is not None
         self.is_typed = getattr(codec.model, "cls", None) is not None
         self.id_headers = () if is_key else (frames.VALUE_HEADER,)
         self._own_topic = f"{application}-{getattr(codec.model, 'label', 'state')}"
         self._bound: dict[str, Bound] = {}
+        self._adoptions: dict[str, Adoption] = {}
         self._writers: dict[tuple[int, tuple[int, ...]], Writer] = {}
         """The schemas that the keys of `topic` have been seen with."""
         self._id_places: dict[str, bytes] = {}
@@ -69,14 +76,31 @@ class SchemaFormat(Format):
     def _registry(self) -> Registry:
         return registry_of(self._cluster()).for_subject(self.serde.subject)
 
+    def _registries(self) -> set[Registry]:
+        """Return the registry of each context that the data comes from."""
+        parts = (format._registries() for format in self.merged if isinstance(format, SchemaFormat))
+        return {self._registry}.union(*parts)
+
     def bound(self, topic: str) -> Bound:
         """Return the serde for a topic."""
         if topic not in self._bound:
             self._bound[topic] = Bound(self.serde, self._cluster(), topic, self._is_key)
         return self._bound[topic]
 
+    def _subject_of(self, topic: str) -> str:
+        return f"{topic}-{'key' if self._is_key else 'value'}"
+
+    @cached_property
+    def _own(self) -> Bound:
+        """The serde for data within the application. Keys keep their subject, which can determine their bytes."""
+        codec = self.serde
+        if self.has_input_subject and codec.auto_register and not self._is_key:
+            context, subject = context_of(codec.subject, ""), self._subject_of(self._own_topic)
+            codec = replace(codec, subject=f":{context}:{subject}" if context else subject)
+        return Bound(codec, self._cluster(), self._own_topic, self._is_key)
+
     def _decode_one(self, data: bytes) -> Value:
-        decode = self.bound(self._own_topic).deserialize
+        decode = self._own.deserialize
         try:
             return decode(data)
         except DeserializationError:
@@ -86,10 +110,10 @@ class SchemaFormat(Format):
             return decode(frame + data)
 
     def _encode_one(self, value: Value) -> bytes:
-        return self.bound(self._own_topic).serialize(value)
+        return self._own.serialize(value)
 
     def decode(self, column: Bytes) -> list[Value]:
-        bound = self.bound(self._own_topic)
+        bound = self._own
         decode = self._decode_one if self._is_key else bound.deserialize
         values = [None if data is None else decode(data) for data in column]
         if bound.has_text_decimals and not (self.is_typed or self._is_key or self._has_warned):
@@ -174,6 +198,17 @@ class SchemaFormat(Format):
             self._note_id_places(keys, headers)
             self._check_versions(keys, headers, by_bytes=True)
 
+    def check_one_context(self, topic: str) -> None:
+        """Raise ConfigError if the keys for an output have the ids of several contexts."""
+        if self.merged and len(self._registries()) > 1:
+            raise ConfigError(
+                f"the keys for {topic!r} are merged from several contexts of the schema registry, so their "
+                "ids are ambiguous; call to() on each stream instead",
+                option="merge",
+                value=topic,
+                allowed="keys of one context",
+            )
+
     def check_copies(self, rows: RowBatch, computed: list[Value]) -> None:
         may_differ = self.serde.model is None and computed and computed[0] is not None
         if may_differ and computed[:1] == self.decode(self.decodable(rows)[:1]):
@@ -204,6 +239,18 @@ class SchemaFormat(Format):
 
     def self_contained(self, columns: Columns) -> Columns:
         return frames.self_contained(columns, self.id_headers)
+
+    def adopted(
+        self, topic: str, column: Bytes, headers: Sequence[Headers] | None = None
+    ) -> tuple[Bytes, Sequence[Headers] | None]:
+        """Register the schemas of encoded data for an output. Return it with the ids that are valid there."""
+        if topic not in self._adoptions:
+            origin = self.serde.subject or self._subject_of(self.topic or self._own_topic)
+            subject = self._subject_of(topic) if self.has_input_subject else self.bound(topic).subject
+            self._adoptions[topic] = Adoption(registry_of(self._cluster()), self.serde, origin, subject)
+        name = frames.header_name(self._is_key)
+        new = self._adoptions[topic].adopt(frames.with_header_frames(column, headers, name))
+        return frames.with_replaced_ids(column, headers, name, new) if new else (column, headers)
 
     def with_id_headers(
         self, column: Bytes, headers: Sequence[Headers] | None

@@ -48,18 +48,20 @@ def schema_sink(
 
     @cache
     def value_encoder(name: str) -> Callable[[Any], Any]:
-        if isinstance(format, SchemaFormat):
+        if isinstance(format, SchemaFormat) and not format.has_input_subject:
             return format.bound(name).serialize
         encode = (format or written_format()).encode
         return lambda value: encode([value])[0]
 
     def write(task: Task, name: str, rows: RowBatch) -> None:
-        values = rows.encoded
+        values, is_copy = rows.encoded, rows.encoded is not None and not converts
         if values is None or converts:
             (values,), rows = each(task, value_encoder(name), rows.shown, rows)
-        elif isinstance(format, SchemaFormat):
-            format.bound(name).adopt(values)
+        if isinstance(format, SchemaFormat) and (is_copy or format.has_input_subject):
+            values, _ = format.adopted(name, values)
         keys, headers = rows.keys, rows.headers
+        if isinstance(read_key, SchemaFormat):
+            read_key.check_one_context(name)
         if isinstance(written_key, SchemaFormat):
             convert = key_converter(read_key, written_key.output_key_encoder(name))
             (keys, values), rows = each(task, convert, read_key.decodable(rows), rows, values)
@@ -68,7 +70,7 @@ def schema_sink(
         elif isinstance(registered := read_key.base, SchemaFormat):
             if isinstance(read_key, SchemaFormat):
                 headers = read_key.with_key_headers(rows)
-            registered.bound(name).adopt(frames.with_header_frames(keys, headers, frames.KEY_HEADER))
+            keys, headers = registered.adopted(name, keys, headers)
         if isinstance(format, SchemaFormat):
             values, headers = format.with_id_headers(values, headers)
         task.sends.append(OutputRecords(name, keys, values, rows.timestamps, headers=headers))
