@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import sys
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from functools import cached_property
@@ -22,21 +23,22 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import registry
 from streamlog.client.cluster.schemas import remote_registry, with_registry
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.errors import ConfigError, StreamlogError
+from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import closest, plural
 from streamlog.runtime import current_frames
-from streamlog.testing.first_fetches import FirstFetches
 from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
     from types import FrameType
 
-    from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.groups.consumer_group import ConsumerGroup, GroupMember
     from streamlog.testing.moving_clock import MovingClock
     from streamlog.testing.request_faults import Faults
 
 THREAD_EXIT_S: Final = 1.0
 """Time to wait for a thread to exit before reporting it as leaked."""
+DISCONNECT_POLLS: Final = 100
+DISCONNECT_POLL_S: Final = 0.01
 NAME_CHARACTERS_MAX: Final = 100
 RECORDS_SHOWN: Final = 3
 PARTITIONS_SHOWN: Final = 16
@@ -49,7 +51,6 @@ def fresh_cluster(options: dict[str, Any], clock: MovingClock, seed: int) -> Ite
     given.pop("leaks", None)
     cluster = open_cluster(":memory:", runtime=clock.runtime(seed), **given)
     assert isinstance(cluster, Cluster)
-    brokers_of(cluster).on_listen = FirstFetches
     with cluster:
         yield cluster
 
@@ -159,11 +160,10 @@ class Leaks:
         lines = [
             f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed
         ]
-        own = {member.member_id for member in _members(cluster) if member.client_id.startswith("streamlog")}
         lines += [
             f"consumer of client {member.client_id!r} is still in its group as {member.member_id}; close it"
-            for member in _members(cluster)
-            if member.member_id not in own
+            for group, member in _members(cluster)
+            if not member.client_id.startswith("streamlog") and not _is_closed_static(cluster, group, member)
         ]
         others = [
             handle for handle in _open_handles() if handle not in self._clusters and handle is not cluster
@@ -188,13 +188,31 @@ def _all_brokers_running(cluster: Cluster) -> bool:
     return all(broker.state == "running" for broker in cluster.brokers)
 
 
-def _members(cluster: Cluster) -> list[Any]:
+def _members(cluster: Cluster) -> list[tuple[str, GroupMember]]:
     try:
         if not _all_brokers_running(cluster):
             return []
-        return [member for name in cluster.groups for member in cluster.consumer_group(name).members()]
+        return [
+            (name, member) for name in cluster.groups for member in cluster.consumer_group(name).members()
+        ]
     except StreamlogError:
         return []  # the members cannot be determined
+
+
+def _is_closed_static(cluster: Cluster, group: str, member: GroupMember) -> bool:
+    """Return whether a static member has disconnected. It stays in its group when it is closed (KIP-345)."""
+    if member.group_instance_id is None:
+        return False
+    try:
+        listeners = list(brokers_of(cluster).listeners)
+    except UnsupportedOperationError:
+        return True  # the connections of a remote cluster are unknown
+    clients = [listener.readers.members(group).get(member.member_id) for listener in listeners]
+    for _ in range(DISCONNECT_POLLS):  # the listener may not have noticed yet
+        if all(client is None or client.connection.closed for client in clients):
+            return True
+        time.sleep(DISCONNECT_POLL_S)
+    return False
 
 
 def _frames(thread: threading.Thread) -> Iterator[FrameType]:

@@ -37,7 +37,6 @@ from streamlog.core.group.group_state import State
 from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
-from streamlog.testing.first_fetches import first_fetches
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
 from streamlog.wire.handlers.patterns import matching_topics
 
@@ -47,10 +46,15 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.group.group_state import GroupView, MemberView
+    from streamlog.wire.handlers.readers import Member
 
 POLL_MS: Final = 20
 REMOTE_POLL_MS: Final = 50
 NO_GROUPS: Final = "no consumer group exists; consumers without a group are not tracked"
+REMOVED: Final = "its consumer was removed from the group, and has neither rejoined nor closed"
+SHARED_ID: Final = (
+    "; its position is uncertain because other consumers use its client.id, so give each its own"
+)
 
 
 class Stuck(msgspec.Struct, frozen=True):
@@ -297,10 +301,12 @@ def _stuck(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
         hosted = found.get(name)
         if hosted is None or (groups is not None and not hosted.view.members):
             yield Stuck(name, "has no members")
-        elif hosted.view.state not in (State.STABLE, State.EMPTY):
-            yield Stuck(name, f"is rebalancing ({hosted.view.state.value})")
+        elif (view := hosted.view).state not in (State.STABLE, State.EMPTY):
+            yield Stuck(name, f"is rebalancing ({view.state.value})")
         else:
-            yield from progress.check_group(hosted.view)
+            yield from progress.check_group(view)
+            if hosted.view != view:
+                yield Stuck(name, "changed during the check")
 
 
 class _ProgressCheck:
@@ -339,22 +345,51 @@ class _ProgressCheck:
             for name in names & set(topics)
             for number in range(len(topics[name].partitions))
         }
-        for tp in sorted(wanted | owners.keys() | {tp for tp in committed if tp.topic in topics}):
+        abandoned = {
+            TopicPartition(name, number)
+            for name in (set(self._topics_of_removed(group)) - names) & set(topics)
+            for number in range(len(topics[name].partitions))
+        }
+        # Committed offsets show what a group reads only if it has no subscription.
+        former = set() if names else {tp for tp in committed if tp.topic in topics}
+        for tp in sorted(wanted | owners.keys() | abandoned | former):
             owner, where = owners.get(tp), committed.get(tp)
             if owner is None and tp in wanted:
                 yield Stuck(group.group_id, "unassigned, because the members have not discovered it yet", tp)
+            elif owner is None and tp in abandoned:
+                if where is None or any(self._check_partition(group, tp, None, where.offset)):
+                    yield Stuck(group.group_id, REMOVED, tp)
             else:
                 yield from self._check_partition(group, tp, owner, None if where is None else where.offset)
+
+    def _kafka_members(self, group: GroupView) -> dict[str, Member]:
+        found: dict[str, Member] = {}
+        for listener in list(self._backend.listeners):
+            found |= listener.readers.members(group.group_id)
+        return found
+
+    def _topics_of_removed(self, group: GroupView) -> Iterator[str]:
+        """Yield the topics of consumers that were removed from a group, but are still open and may rejoin."""
+        current = {member.member_id for member in group.members}
+        for member_id, member in self._kafka_members(group).items():
+            if member_id not in current and not member.connection.closed:
+                yield from (topic for topic, _ in member.assignment)
+        for consumer in consumers_of(self._cluster):
+            membership = engine_of(consumer).membership
+            if isinstance(membership, Membership) and membership.member_id not in current:
+                hosted = membership.hosted
+                if hosted is not None and hosted.group_id == group.group_id:
+                    yield from consumer.subscription
 
     def _check_partition(
         self, group: GroupView, tp: TopicPartition, owner: MemberView | None, committed: int | None
     ) -> Iterator[Stuck]:
         view = settled_view_of(self._backend.partition(*tp))
         end = view.high_watermark
-        reader = None if owner is None else self._reader(tp, owner, end)
+        reader = None if owner is None else self._reader(group, tp, owner, end)
         if reader is not None and committed is None:
             if not reader.has_position:  # with auto.offset.reset=latest it could miss a record sent now
-                why = "assigned, but the consumer has not started reading"
+                why = "assigned, but the consumer has not started reading" + reader.doubt
                 yield Stuck(group.group_id, why, tp, None, None, end, reader.name, reader.error)
                 return
             if reader.started_at_end:
@@ -375,17 +410,20 @@ class _ProgressCheck:
         if reader is None:
             yield Stuck(group.group_id, why, tp, committed, None, end)
         else:
+            why += reader.doubt if committed is None else ""
             yield Stuck(group.group_id, why, tp, committed, reader.position, end, reader.name, reader.error)
 
-    def _reader(self, tp: TopicPartition, owner: MemberView, end: int) -> _Reader:
+    def _reader(self, group: GroupView, tp: TopicPartition, owner: MemberView, end: int) -> _Reader:
         name = f"{owner.member_id} of client {owner.client_id!r}"
         consumer = self._consumers.get(owner.member_id)
         if consumer is None:
             position = self._fetches.get((owner.client_id, *tp))
-            first_offsets = first_fetches(self._backend.listeners, owner.client_id, tp)
-            if first_offsets is None:  # first fetches are not tracked on this cluster
-                return _Reader(name, position, position is not None, position == end == 0)
-            return _Reader(name, position, bool(first_offsets), min(first_offsets, default=-1) >= end)
+            member = self._kafka_members(group).get(owner.member_id)
+            start = None if member is None else member.starts.get(tp)
+            if start is None:
+                return _Reader(name, None, False, False)
+            doubt = SHARED_ID if start.is_shared else ""
+            return _Reader(name, position, start.has_started, start.offset == end, doubt=doubt)
         engine = engine_of(consumer)
         engine.commits.make_due()
         engine.backend.wake()
@@ -407,6 +445,8 @@ class _Reader(NamedTuple):
     started_at_end: bool
     """Whether it started at the current end of the partition."""
     error: str = ""
+    doubt: str = ""
+    """The reason why its starting position is uncertain, as the end of a message."""
 
 
 def _stuck_remote(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:

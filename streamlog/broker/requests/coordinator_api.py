@@ -11,6 +11,8 @@ from streamlog.core.group.consumer_assignment import preferred_assignor as prefe
 from streamlog.core.group.consumer_members import JOIN_EPOCH as JOIN_EPOCH
 from streamlog.core.group.consumer_members import ConsumerMember as ConsumerMember
 from streamlog.core.group.consumer_members import PartitionId as PartitionId
+from streamlog.core.group.consumer_protocol import decode_assignment as decode_assignment
+from streamlog.core.group.consumer_protocol import decode_subscription as decode_subscription
 from streamlog.core.group.group_events import ConsumerGroupHeartbeat as ConsumerGroupHeartbeat
 from streamlog.core.group.group_events import ConsumerGroupHeartbeatReply as ConsumerGroupHeartbeatReply
 from streamlog.core.group.group_events import DeleteGroup as DeleteGroup

@@ -89,7 +89,7 @@ class Fetching:
 
     def begin(self) -> Message | None:
         """Return the response if enough data is available. Otherwise park the fetch and return None."""
-        response, is_enough = self._read()
+        response, is_enough = self._read(is_new=True)
         wait_ms = self._exchange.message["max_wait_ms"]
         if is_enough or wait_ms <= 0:
             return response
@@ -126,7 +126,7 @@ class Fetching:
         self._watches.unpark()
         self._exchange.answer(response)
 
-    def _read(self) -> tuple[Message, bool]:
+    def _read(self, *, is_new: bool = False) -> tuple[Message, bool]:
         """Build the current response, and return it with a flag for whether to send it without waiting."""
         request = self._exchange.message
         level = ISOLATION_LEVELS[request["isolation_level"] == 1]
@@ -145,6 +145,9 @@ class Fetching:
                 has_errors = True
                 response = {**_failed(wanted["partition"]), "preferred_read_replica": preferred.broker_id}
             else:
+                if is_new:
+                    readers = self._exchange.listener.readers
+                    readers.on_fetch(self._exchange, (topic, wanted["partition"]), wanted["fetch_offset"])
                 found_bytes += read.size_bytes
                 left -= read.size_bytes
                 is_cut = is_cut or read.is_cut

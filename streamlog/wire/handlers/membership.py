@@ -21,6 +21,7 @@ from streamlog.broker.requests.coordinator_api import (
     SyncGroup,
     SyncGroupReply,
 )
+from streamlog.broker.turns.pending import Pending
 from streamlog.errors import InvalidGroupIdError, StreamlogError
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.protocol.codec import Message
@@ -185,4 +186,11 @@ def submit_group_event(
     if not group_id and not allow_empty_id:
         exchange.answer(failed(InvalidGroupIdError("the group id must not be empty")))
         return
-    exchange.put(GroupRequest(group_id, event), exchange.answering(done, failed))
+    readers, answer = exchange.listener.readers, exchange.answering(done, failed)
+
+    def on_done(pending: Pending) -> None:
+        readers.on_reply(exchange, group_id, event, pending.error or pending.reply)
+        answer(pending)
+
+    readers.on_request(exchange, group_id, event)
+    exchange.put(GroupRequest(group_id, event), on_done)

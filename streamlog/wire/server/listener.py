@@ -20,6 +20,7 @@ import msgspec
 from streamlog.cluster.remote_clients.serving_clients import cluster_id, has_requests, run_stranded_requests
 from streamlog.errors import ConfigError, ListenerError
 from streamlog.runtime import WARNING, Logger, thread_pool
+from streamlog.wire.handlers.readers import Readers
 from streamlog.wire.handlers.requests import Requests
 from streamlog.wire.handlers.topic_ids import TopicIds
 from streamlog.wire.security.security import Security, SecurityOptions, checked_options
@@ -152,6 +153,7 @@ class Listener:
         self.rejections = RejectionLog(self.reactor)
         self.memory = ClientMemory(self.options.clients_bytes_max, self.reactor, self._connections)
         self.requests = Requests(self._workers)
+        self.readers = Readers()
         self.topic_ids = TopicIds(cluster)
         self.endpoints: dict[int, Endpoint] = {}
         self._host, self._port = host, port
@@ -344,6 +346,7 @@ class Listener:
 
     def _close_idle(self) -> None:
         """Close idle connections, including those that never sent a complete request."""
+        self.readers.prune(self.traffic.clock_us())
         idle_ms = self.options.connections_max_idle_ms
         now_us = self.traffic.clock_us()
         for endpoint in self.endpoints.values():

@@ -1,0 +1,200 @@
+"""Track the group members that use a listener, and where they start to read each assigned partition.
+
+A consumer with `auto.offset.reset=latest` commits nothing until a record arrives, so only its fetches show
+that it has a position. A Fetch names its client ID, which consumers often share, but not its group. Therefore:
+
+    A member has started once the partition has been fetched, since its assignment, on as many connections as
+    there are members that hold it under that client ID. It started at the lowest of those offsets, or later.
+
+A connection that no member accounts for belongs to a consumer without a group, and is ignored.
+Only the reactor thread changes this state. Any thread may call `members` and `fetched`.
+
+Not implemented: recognizing a consumer without a group that has the client ID of a member, and that begins to
+read between that member's assignment and its first fetch.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.broker.requests.coordinator_api import (
+    JOIN_EPOCH,
+    ConsumerGroupHeartbeat,
+    Heartbeat,
+    JoinGroup,
+    LeaveGroup,
+    SyncGroup,
+    decode_assignment,
+    decode_subscription,
+)
+from streamlog.errors import (
+    FencedInstanceIdError,
+    FencedMemberEpochError,
+    UnknownMemberIdError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterable
+
+    from streamlog.wire.handlers.exchange import Exchange
+    from streamlog.wire.server.connection import Connection
+
+Partition = tuple[str, int]
+RECONNECT_US: Final = 600_000_000
+"""The time for which a disconnected member is remembered."""
+
+
+class Start:
+    """The evidence of where a member started to read one assigned partition."""
+
+    def __init__(self) -> None:
+        self.has_started = False
+        self.offset: int | None = None
+        """The lowest offset at which it may have started."""
+        self.is_shared = False
+        """Whether fetches of other members could not be distinguished from its own."""
+        self._holders: set[Start] = set()
+        self._connections: set[Connection] = set()
+
+    def add_fetch(self, connection: Connection, offset: int, holders: set[Start]) -> None:
+        """Count a fetch that one of the holders sent."""
+        counted = self._connections if holders == self._holders else ()
+        self._holders, self._connections = holders, {connection, *(one for one in counted if not one.closed)}
+        self.offset = offset if self.offset is None else min(offset, self.offset)
+        self.is_shared |= len(holders) > 1
+        if len(self._connections) >= len(holders):
+            self.has_started, self._holders, self._connections = True, set(), set()
+
+
+class Member:
+    """A member as its client sees it. The coordinator may already have removed it."""
+
+    def __init__(self, exchange: Exchange) -> None:
+        self.client_id, self.connection = exchange.client_id, exchange.connection
+        self.assignment: set[Partition] = set()
+        """The last assignment that it received."""
+        self.starts: dict[Partition, Start] = {}
+        """The partitions that it holds, including those that it has yet to revoke."""
+
+
+class Readers:
+    """The members and fetching connections of a listener."""
+
+    def __init__(self) -> None:
+        self._groups: dict[str, dict[str, Member]] = {}
+        self._holders: dict[tuple[str, Partition], dict[Start, Member]] = {}
+        self._fetchers: dict[tuple[str, Partition], dict[Connection, bool]] = {}
+        """The connections by client ID and partition, and whether each may belong to a member."""
+
+    def members(self, group_id: str) -> dict[str, Member]:
+        """Return the members that have joined a group and have not asked to leave, by member ID."""
+        return self._groups.get(group_id, {}).copy()
+
+    def fetched(self) -> set[Partition]:
+        """Return the partitions that current or recent connections have fetched."""
+        return {partition for _, partition in self._fetchers.copy()}
+
+    def on_fetch(self, exchange: Exchange, partition: Partition, offset: int) -> None:
+        """Record a new, valid fetch of a partition."""
+        key, connection = (exchange.client_id, partition), exchange.connection
+        holders, fetchers = self._holders.get(key, {}), self._fetchers.setdefault(key, {})
+        waiting = [start for start in holders if not start.has_started]
+        if not waiting and connection in fetchers:
+            return
+        connected = {start for start, member in holders.items() if not member.connection.closed}
+        if connection not in fetchers:
+            peers = [one for one in fetchers if one.endpoint is connection.endpoint and not one.closed]
+            fetchers[connection] = bool(waiting) or sum(fetchers[one] for one in peers) < len(holders)
+        for start in waiting if fetchers[connection] else ():
+            start.add_fetch(connection, offset, connected | {start})
+
+    def on_request(self, exchange: Exchange, group_id: str, event: Any) -> None:
+        """Record what a member gives up with a group request."""
+        members = self._groups.get(group_id, {})
+        if isinstance(event, LeaveGroup):
+            for name in {leaving.member_id for leaving in event.members} & members.keys():
+                if members[name].connection is exchange.connection:  # otherwise an admin client sent it
+                    self._remove(group_id, name)
+            return
+        if not isinstance(event, (JoinGroup, SyncGroup, Heartbeat, ConsumerGroupHeartbeat)):
+            return  # a commit may come from a producer's connection
+        member = members.get(event.member_id)
+        if member is None:
+            return
+        member.connection = exchange.connection
+        if isinstance(event, JoinGroup):
+            owned: Iterable[Partition] = ()
+            with suppress(ValueError, IndexError):  # the metadata need not be a subscription
+                owned = decode_subscription(event.protocols[0][1]).owned
+            self._keep(member, set(owned))
+        elif isinstance(event, ConsumerGroupHeartbeat):
+            if event.member_epoch < JOIN_EPOCH:
+                self._remove(group_id, event.member_id)
+            elif event.member_epoch == JOIN_EPOCH:
+                self._keep(member, ())
+            elif event.owned is not None:
+                topics = exchange.cluster.metadata.image.topics
+                known = [tp for tp in member.starts if tp[0] in topics]
+                reported = {tp for tp in known if (topics[tp[0]].topic_id, tp[1]) in event.owned}
+                self._keep(member, member.assignment | reported)
+
+    def on_reply(self, exchange: Exchange, group_id: str, event: Any, reply: Any) -> None:
+        """Record what a member learns from the coordinator's reply or error."""
+        if isinstance(reply, BaseException):
+            is_lost = isinstance(reply, (UnknownMemberIdError, FencedMemberEpochError, FencedInstanceIdError))
+            if is_lost and (member := self.members(group_id).get(getattr(event, "member_id", ""))):
+                self._keep(member, ())
+        elif isinstance(event, JoinGroup):
+            self._member(exchange, group_id, reply.member_id)
+        elif isinstance(event, SyncGroup):
+            member = self._member(exchange, group_id, event.member_id)
+            with suppress(ValueError):  # the group need not consist of consumers
+                self._assign(exchange, member, decode_assignment(reply.assignment).partitions)
+        elif isinstance(event, ConsumerGroupHeartbeat) and event.member_epoch >= JOIN_EPOCH:
+            member = self._member(exchange, group_id, event.member_id)
+            if reply.assignment is not None:
+                self._assign(exchange, member, [(one.topic, one.number) for one in reply.assignment])
+
+    def prune(self, now_us: int) -> None:
+        """Remove closed connections, and members that have not reconnected."""
+        for group_id in list(self._groups):
+            for name, member in self.members(group_id).items():
+                if member.connection.closed and now_us - member.connection.used_us > RECONNECT_US:
+                    self._remove(group_id, name)
+        self._fetchers = {
+            key: remaining
+            for key, fetchers in self._fetchers.items()
+            if (remaining := {one: is_member for one, is_member in fetchers.items() if not one.closed})
+        }
+
+    def _member(self, exchange: Exchange, group_id: str, member_id: str) -> Member:
+        if member_id not in self._groups.get(group_id, ()):
+            for name, member in self.members(group_id).items():
+                if member.connection is exchange.connection:  # the client has rejoined with a new ID
+                    self._remove(group_id, name)
+            self._groups.setdefault(group_id, {})[member_id] = Member(exchange)
+        return self._groups[group_id][member_id]
+
+    def _assign(self, exchange: Exchange, member: Member, partitions: Iterable[Partition]) -> None:
+        topics = exchange.cluster.metadata.image.topics
+        member.assignment = {
+            (name, number)
+            for name, number in partitions
+            if name in topics and 0 <= number < len(topics[name].partitions)
+        }
+        for partition in member.assignment - member.starts.keys():
+            start = member.starts[partition] = Start()
+            self._holders.setdefault((member.client_id, partition), {})[start] = member
+
+    def _keep(self, member: Member, partitions: Collection[Partition]) -> None:
+        for partition in member.starts.keys() - partitions:
+            key = member.client_id, partition
+            del self._holders[key][member.starts.pop(partition)]
+            if not self._holders[key]:
+                del self._holders[key]
+
+    def _remove(self, group_id: str, member_id: str) -> None:
+        self._keep(self._groups[group_id].pop(member_id), ())
+        if not self._groups[group_id]:
+            del self._groups[group_id]

@@ -1,0 +1,121 @@
+"""`settle` waits until a Kafka client has a position, so that it receives records sent afterwards."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from queue import Queue
+from threading import Thread
+
+import pytest
+
+from streamlog import Cluster
+from streamlog.testing import Faults, NotSettledError, settle
+from streamlog.testing.fixtures import Leaks
+from tests.waiting import until
+from tests.wire.consumer_group import WireGroup
+from tests.wire.wire_client import WireClient, fetch
+
+Connect = Callable[[], WireClient]
+
+
+@pytest.fixture
+def connect(cluster: Cluster) -> Iterator[Connect]:
+    """Write a record to each partition, and connect clients that all have the same client ID."""
+    cluster.create_topic("other", partitions=2)
+    with cluster.producer() as producer:
+        for number in range(2):
+            producer.send("orders", b"old", partition=number)
+    with cluster.listen() as listener, ExitStack() as stack:
+        yield lambda: stack.enter_context(WireClient(listener.bootstrap_servers))
+
+
+def joined(client: WireClient, group: str = "billing") -> WireClient:
+    WireGroup(client, group).join("a")
+    return client
+
+
+def read(client: WireClient, offset: int, topic: str = "orders") -> None:
+    for number in range(2):
+        fetch(client, topic, offset, number)
+
+
+def assert_stuck(cluster: Cluster, why: str) -> None:
+    with pytest.raises(NotSettledError, match=why):
+        settle(cluster, 0, "billing")
+
+
+@pytest.mark.parametrize("has_group", [False, True])
+def test_fetches_of_another_consumer_do_not_count(
+    cluster: Cluster, connect: Connect, has_group: bool
+) -> None:
+    other = joined(connect(), "audit") if has_group else connect()
+    read(other, 0)
+    client = joined(connect())
+    read(other, 1)
+    assert_stuck(cluster, "has not started")
+    read(client, 1)
+    settle(cluster, 0, "billing")
+
+
+def test_uncertain_position_is_reported(cluster: Cluster, connect: Connect) -> None:
+    other, client = joined(connect(), "audit"), joined(connect())
+    read(other, 0)
+    read(client, 1)
+    assert_stuck(cluster, "other consumers use its client.id")
+
+
+def test_new_assignment_needs_a_new_position(cluster: Cluster, connect: Connect) -> None:
+    client = joined(connect())
+    read(client, 1)
+    Faults(cluster).expire_session("billing")
+    joined(client)
+    assert_stuck(cluster, "has not started")
+    read(client, 1)
+    settle(cluster, 0)
+
+
+@pytest.mark.parametrize("in_process", [False, True])
+def test_topic_is_awaited_until_its_removed_reader_closes(
+    cluster: Cluster, connect: Connect, in_process: bool
+) -> None:
+    group = cluster.consumer_group("billing", ["orders"], enable_auto_commit=False)
+    group.reset_offsets({("orders", 0): 0, ("orders", 1): 0})
+    with group.consumer() if in_process else joined(connect()) as removed:
+        until(lambda: not in_process or removed.poll(0))
+        Faults(cluster).expire_session("billing")
+        client = connect()
+        WireGroup(client, topic="other").join("b")
+        read(client, 0, "other")
+        assert_stuck(cluster, "orders-1: its consumer was removed")
+    settle(cluster)
+
+
+def test_static_member_is_a_leak_only_while_connected(cluster: Cluster, connect: Connect) -> None:
+    with connect() as client:
+        WireGroup(client).join("a", instance_id="host")
+        assert "still in its group" in Leaks().found(cluster)[0]
+    assert Leaks().found(cluster) == []
+
+
+@pytest.mark.parametrize("records_before", [0, 3])
+def test_record_sent_after_settle_is_consumed(
+    streamlog_cluster: Cluster, kafka_bootstrap: str, records_before: int
+) -> None:
+    """This holds with `auto.offset.reset=latest` and for a group that has never committed."""
+    confluent_kafka = pytest.importorskip("confluent_kafka")
+    streamlog_cluster.create_topic("orders", partitions=2)
+    with streamlog_cluster.producer() as producer:
+        producer.send_many("orders", [(None, b"old")] * records_before)
+        producer.flush()
+        options = {"group.id": "billing", "auto.offset.reset": "latest"}
+        consumer = confluent_kafka.Consumer({"bootstrap.servers": kafka_bootstrap, **options})
+        consumer.subscribe(["orders"])
+        read: Queue[object] = Queue()
+        thread = Thread(target=lambda: read.put(consumer.poll(30)))
+        thread.start()
+        settle(streamlog_cluster, groups="billing")
+        producer.send("orders", b"new").result()
+        assert read.get().value() == b"new"  # type: ignore[attr-defined]
+        thread.join()
+        consumer.close()
