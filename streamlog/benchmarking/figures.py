@@ -90,8 +90,15 @@ def rate_figures(rate: float, sent: Sequence[float], finished: Sequence[float], 
         notes.append("latency is unknown where records were still waiting at the timeout")
     else:
         waits = [time - number / rate for number, time in enumerate(finished)]
-        latency, achieved = _latency(waits), min(offered, count / (ordered[-1] - min(waits) + 1 / rate))
-        overloaded = _is_overloaded(achieved / offered, waits, seconds)
+        # The shortest wait may be a constant delay or part of a queue, so this rate is an upper bound.
+        latency, possible = _latency(waits), min(offered, count / (ordered[-1] - min(waits) + 1 / rate))
+        overloaded = _is_overloaded(possible / offered, waits, seconds)
+        achieved = min(possible, _observed_rate(ordered, seconds))
+        if not overloaded and achieved < (1 - SHORTFALL) * possible:
+            notes.append(
+                "in some trials, the records finished in too few batches to rule out overload, and the achieved "
+                "rate is a lower bound; increase seconds or commit more often"
+            )
         if _latency(delays).p99_ms > max(2, latency.p99_ms / 2):
             notes.append("in some trials, the driver's own delay was more than half of the 99th percentile")
         if not overloaded and latency.p50_ms / 1_000 > seconds / 4:
@@ -108,6 +115,17 @@ def rate_figures(rate: float, sent: Sequence[float], finished: Sequence[float], 
         overloaded=overloaded,
         notes=tuple(notes),
     )
+
+
+def _observed_rate(ordered: list[float], seconds: float) -> float:
+    """Return the rate that the sorted finishing times prove.
+
+    The time until the first record finished is left out only if the others are spread over enough time to
+    show a rate. A single late commit does not reveal how long the work took.
+    """
+    count, span = len(ordered), ordered[-1] - ordered[0]
+    after_first = (count - bisect_right(ordered, ordered[0])) / span if span >= seconds / 2 else 0
+    return max(count / ordered[-1], after_first)
 
 
 def _is_overloaded(share: float, waits: list[float], seconds: float) -> bool:

@@ -43,6 +43,7 @@ class CommitObserver:
         self._between: list[Partition] = []
         """The partitions of the intermediate topics."""
         self._watermarks: dict[TopicPartition, int] = {}
+        self._preloaded: dict[TopicPartition, int] = {}
         self._commit_counts: Counter[str] = Counter()
         self.discover()
 
@@ -60,6 +61,11 @@ class CommitObserver:
         self._between = [partition for topic in topics for partition in cluster.topic(topic)]
         return True
 
+    def exempt_existing_records(self) -> None:
+        """Require no commit of the records that precede the load, because a lookup table is read without any."""
+        partitions = [partition for name in self._cluster.topics for partition in self._cluster.topic(name)]
+        self._preloaded = {partition.topic_partition: partition.high_watermark for partition in partitions}
+
     def observe(self) -> None:
         """Wait briefly for a commit. Read the end offsets last, so that they cover all committed work."""
         self._watcher.wait(POLL_MS)
@@ -74,6 +80,8 @@ class CommitObserver:
                 self._commit_counts[group] += history.commits[group, tp].add(now, offset)
         for partition, watermark in zip(self._between, watermarks, strict=True):
             tp = partition.topic_partition
+            if watermark == self._preloaded.get(tp) and not any(tp in offsets for _, offsets in committed):
+                continue
             if watermark > (known := self._watermarks.get(tp, 0)):
                 self._watermarks[tp] = watermark
                 history.ends[tp].add(now, _records_end(partition, known, watermark))

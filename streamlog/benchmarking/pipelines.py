@@ -239,8 +239,7 @@ class Command(Pipeline):
     def awaited(self) -> str | None:
         """Wait for fetches, because a consumer that starts at the latest offset would miss earlier records."""
         for listener in brokers_of(self._cluster).listeners:
-            for _, offsets in listener.waiting_fetches():
-                self._unfetched -= offsets.keys()
+            self._unfetched -= listener.readers.fetched()
         if self._unfetched:
             return (
                 f"it is not waiting for records from every partition of {self.topic!r}; it must connect to "

@@ -103,7 +103,9 @@ class Trials:
             self._observer = OutputObserver(reader, self._load)
         else:
             self._observer = CommitObserver(cluster, pipeline, self._load)
-            if not self._is_command:
+            if self._is_command:
+                self._observer.exempt_existing_records()
+            else:
                 self._wait_until(self._unread_setup)
 
     def _create_topics(self) -> None:

@@ -261,3 +261,32 @@ def test_transactional_command_is_measured_up_to_its_last_commit(client):
 def test_output_that_cannot_be_paired_is_an_error(client):
     with pytest.raises(BenchmarkError, match="exactly one record for each input"):
         client(2, "plain", output="out")
+
+
+LOOKUP_CLIENT = """
+import sys
+from confluent_kafka import Consumer
+
+def consumer(topic):
+    made = Consumer({"bootstrap.servers": sys.argv[1], "group.id": topic, "enable.auto.commit": False,
+                     "auto.offset.reset": "earliest", "fetch.wait.max.ms": 0 if topic == "in" else 500})
+    made.subscribe([topic])
+    return made
+
+table = consumer("table")
+table.poll()
+source = consumer("in")
+while True:
+    source.commit(source.poll(), asynchronous=False)
+"""
+
+
+def test_command_needs_neither_waiting_fetches_nor_commits_of_a_lookup_table():
+    pytest.importorskip("confluent_kafka")
+
+    def setup(cluster):
+        with cluster.producer() as producer:
+            producer.send("table", b"row")
+
+    command = [sys.executable, "-c", LOOKUP_CLIENT, "{bootstrap}"]
+    assert measure(command, str, topic="in", rate=10, seconds=1, setup=setup).trials[0].latency

@@ -55,6 +55,14 @@ def test_constant_delay_and_periodic_commits_are_not_overload():
     assert not rate_figures(100, sent, [ceil(time * 2 + 0.3) / 2 for time in sent], 3).overloaded
 
 
+@pytest.mark.parametrize("interval", [1, 2, 5])
+def test_rare_commits_do_not_raise_the_rate_above_the_capacity(interval):
+    finished = [ceil((number + 1) / 10 / interval) * interval for number in range(40)]
+    trial = rate_figures(20, [number / 20 for number in range(40)], finished, 5)
+    assert 8 <= trial.achieved_rate <= 10
+    assert trial.overloaded or "lower bound" in trial.notes[0]
+
+
 def test_pause_at_the_end_of_a_short_trial_is_not_overload():
     sent = [number / 100 for number in range(50)]
     assert not rate_figures(100, sent, [time + 0.06 * (time > 0.38) for time in sent], 1).overloaded
