@@ -8,6 +8,9 @@ from typing import Any
 import pytest
 
 import streamlog
+from tests.ui.consoles import client_of
+from tests.wire.consumer_group import WireGroup
+from tests.wire.wire_client import WireClient
 
 
 @pytest.fixture
@@ -28,6 +31,26 @@ def test_list(filled: Any) -> None:
     header, row = filled("groups", "list").text.splitlines()
     assert header.split() == ["group", "state", "members", "topics", "lag"]
     assert row.split() == ["g", "Empty", "0", "logs", "6"]
+
+
+def test_consumer_protocol_group_appears_here_and_in_the_console(run_process: Any, store: str) -> None:
+    with streamlog.open(store, sync="off") as cluster, cluster.listen() as listener:
+        cluster.create_topic("orders", partitions=2)
+        with cluster.producer() as producer:
+            for number in range(6):
+                producer.send("orders", b"order", partition=number % 2)
+        with WireClient(listener.bootstrap_servers) as client, client_of(cluster) as console:
+            group = WireGroup(client)
+            epoch, _ = group.join("member-one")
+            assert group.commit("member-one", epoch, 0, 1) == group.commit("member-one", epoch, 1, 2) == 0
+            assert run_process("groups", "list", "--json").json == [
+                {"group": "billing", "state": "Stable", "members": 1, "topics": ["orders"], "lag": 3}
+            ]
+            assert "member-one" in run_process("groups", "describe", "billing", "--json").text
+            console.sample()
+            console.page("/groups", "billing")
+            console.page("/group?name=billing", "member-one")
+            assert [row["lag"] for row in console.json("/group?name=billing")["partitions"]] == [2, 1]
 
 
 def test_no_groups(cli: Any) -> None:
