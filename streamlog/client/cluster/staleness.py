@@ -59,19 +59,27 @@ class AddedPartitions:
     def __init__(self, cluster: Cluster, consumer: Consumer) -> None:
         self._cluster, self._consumer, self._schedule = cluster, consumer, CheckSchedule(cluster)
         self._counts = Counter(tp.topic for tp in consumer.assignment)
+        self._ids = {} if engine_of(consumer).reads_recreated_topics else topic_ids(cluster, self._counts)
 
     def find(self, has_records: bool) -> list[TopicPartition]:
-        """Return the partitions that the consumer lacks. Call it after each poll."""
+        """Return the partitions that the consumer lacks. Call it after each poll.
+
+        Raises:
+            UnknownTopicOrPartitionError: They belong to a recreated topic, which the consumer rejects.
+        """
         if not self._schedule.is_due(has_records):
             return []
         try:
-            return [
+            added = [
                 TopicPartition(name, number)
                 for name, count in self._counts.items()
                 for number in range(count, len(self._cluster.topic(name)))
             ]
         except StreamlogError:  # the next poll reports a deleted topic, or waits for the cluster
             return []
+        if added:
+            check_topics(self._cluster, self._ids)
+        return added
 
     def assign(self, has_records: bool) -> None:
         """Make the consumer read the result of `find` from its beginning."""
