@@ -62,11 +62,15 @@ _META: Final = (
     f'type_name: ".confluent.Meta" extendee: ".google.protobuf.{name.title().replace("_", "")}Options" }}'
     for name in ("file", "message", "field", "enum", "enum_value")
 )
+_DECIMAL: Final = (
+    'package: "confluent.type" message_type { '
+    + _message("Decimal", "BYTES value", "UINT32 precision", "INT32 scale")
+    + " }"
+)
 _BUILT_IN: Final = {
     "confluent/meta.proto": _META,
-    "confluent/type/decimal.proto": 'package: "confluent.type" message_type { '
-    + _message("Decimal", "BYTES value", "UINT32 precision", "INT32 scale")
-    + " }",
+    "confluent/type/decimal.proto": _DECIMAL,
+    "confluent/types/decimal.proto": _DECIMAL,  # its path in confluent-kafka 2.11
     "confluent/type/variant.proto": 'package: "confluent.type" message_type { '
     + _message("Variant", "BYTES metadata", "BYTES value")
     + " }",
