@@ -41,7 +41,7 @@ def test_pandas_reads_a_query_with_numpy_parameters(connection):
     frame = pandas.read_sql(
         query, connection, params=[numpy.int64(5), numpy.datetime64("2026-01-05", "ns"), QUOTES]
     )
-    assert frame.to_dict("list") == {"n": [7], "time": [datetime(2026, 1, 5)]}
+    assert frame.to_dict("records") == [{"n": 7, "time": datetime(2026, 1, 5)}]
 
 
 @pytest.mark.parametrize(
@@ -88,10 +88,16 @@ def test_connection_closes_only_the_cluster_that_it_opened(tmp_path):
         dbapi.connect(tmp_path / "data", sync="sometimes")
 
 
-def test_polars_reads_wide_decimals_and_structs(connection):
-    polars = pytest.importorskip("polars")
+def polars_for(text):
+    """Import polars for a type or an expression. Older versions take STRUCT for a string type, and fail."""
+    return pytest.importorskip("polars", minversion="2.2" if "STRUCT" in text else None)
+
+
+@pytest.mark.parametrize("other", ["ms", "STRUCT(n := ms)"])
+def test_polars_reads_wide_decimals_and_structs(connection, other):
+    polars = polars_for(other)
     wide = "CAST(ms AS DECIMAL)"
-    columns = f"{wide} + 1 AS a, {wide} * {wide} AS b, {wide} / {wide} AS c, STRUCT(n := ms) AS d"
+    columns = f"{wide} + 1 AS a, {wide} * {wide} AS b, {wide} / {wide} AS c, {other} AS d"
     query = f"SELECT {columns}, CAST(ms / 8.0 AS ANY_DECIMAL) AS e FROM clicks ORDER BY ms"
     assert polars.read_database(query, connection).rows() == connection.cursor().execute(query).fetchall()
 
@@ -109,5 +115,5 @@ def test_undeclared_column_is_described_by_its_values(first, last, code):
                 producer.send("t", {"v": value}, partition=0)
         connection = dbapi.connect(cluster)
         assert connection.cursor().execute("SELECT v FROM t").description[0][1] == code
-        frame = pytest.importorskip("polars").read_database("SELECT v FROM t", connection)
+        frame = polars_for(code).read_database("SELECT v FROM t", connection)
         assert frame["v"].to_list() == values

@@ -108,6 +108,7 @@ def wrong_parts(row: Row, sample: Sample, path: str, effects: set[str]) -> Itera
             yield f"record {row.id} has the key {key!r}"
     if row.fields is not ...:
         wanted = None if "null" in effects and type(sent) is Stored else sent
+        wanted = float(sent) if "rounded" in effects else wanted
         if not is_exact(row.fields.get("v"), wanted, _forms(route.values, sample, effects)):
             yield f"record {row.id} has the value {row.fields.get('v')!r}"
         defaults = [""] if route.resolves and sample.format != "json" else ["", None]

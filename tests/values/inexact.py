@@ -2,6 +2,8 @@
 
 from typing import Any, NamedTuple
 
+import pyarrow.json
+
 from tests.values.oracles import Sample
 
 
@@ -12,6 +14,7 @@ class Inexact(NamedTuple):
         error       the path fails
         rejected    the records with the `lost` values do not arrive
         null        the values that Python cannot represent arrive as null
+        rounded     the values arrive as the nearest doubles
         text        the values arrive exactly, but as text
         spelling    equal keys may remain apart
     """
@@ -29,6 +32,15 @@ class Inexact(NamedTuple):
         return all(name in listed.split() for name, listed in names)
 
 
+def _huge_json_integers() -> Inexact:
+    """Depending on its version, pyarrow rejects or rounds an integer of more than 64 bits."""
+    try:
+        pyarrow.json.read_json(pyarrow.BufferReader(b'{"v": %d}' % 2**65))
+    except pyarrow.ArrowInvalid:
+        return Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow", "json")
+    return Inexact("huge_integer", "arrow", "rounded", "Arrow rounds the integer", "json")
+
+
 AVRO, JSON_SCHEMA = "avro avro_bare", "json_schema json_schema_bare"
 SQL = "pull_query persistent_stream persistent_groups sql_arrow pandas sql_command"
 DATABASES = "sqlite postgresql mariadb"
@@ -40,7 +52,8 @@ INEXACT = [
     Inexact("far_timestamp", SQL, "null", "became NULL in column"),
     Inexact("far_timestamp", "arrow", "null", "outside Python's range"),
     Inexact("far_timestamp", f"parquet {DATABASES}", "null", "outside the years 1 to 9999"),
-    Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow"),
+    Inexact("huge_integer", "arrow", "error", "cannot be converted to Arrow", JSON_SCHEMA),
+    _huge_json_integers(),
     Inexact("union", "arrow", "error", "cannot be converted to Arrow", "json"),
     Inexact("huge_integer", "parquet", "text", "has become text", JSON_SCHEMA),
     Inexact("huge_integer", "parquet", "rejected", "is int64 here", "json", (2**64 + 1, -(10**30) - 1)),

@@ -142,6 +142,15 @@ def _first_message(file: Any) -> Any:
     )
 
 
+def _built(cls: Any, fields: dict[str, Any]) -> Any:
+    """Create a message. protobuf 5 does not accept a dict in place of a message in a map."""
+    for name, value in fields.items():
+        entry = cls.DESCRIPTOR.fields_by_name[name].message_type
+        if entry and entry.GetOptions().map_entry and (item := entry.fields_by_name["value"].message_type):
+            fields[name] = {key: message_factory.GetMessageClass(item)(**each) for key, each in value.items()}
+    return cls(**fields)
+
+
 def to_protobuf(value: Any, type: str, is_new: bool) -> Any:
     """Convert a value to an argument of a message's constructor."""
     if isinstance(value, Decimal):  # the second version spells each decimal with another scale
@@ -235,7 +244,9 @@ class Oracles:
         if sample.format == "protobuf":
             cls = message_class(type, is_key, is_new)
             serialize = ProtobufSerializer(cls, self._client)
-            return lambda row: serialize(cls(**row | {name: to_protobuf(row[name], type, is_new)}), context)
+            return lambda row: serialize(
+                _built(cls, row | {name: to_protobuf(row[name], type, is_new)}), context
+            )
         if sample.format == "avro":
             fields = [field("id", "int")] * (not is_key) + [field(name, type)]
             fields += [field(added, "string", default="")] * is_new
