@@ -53,8 +53,15 @@ class Comparison(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         rows = [
-            (one.figure, one.before, one.after, f"{one.slowdown:+.1%}", f"{one.noise:.1%}", one.verdict)
-            for one in self.changes
+            (
+                change.figure,
+                change.before,
+                change.after,
+                f"{change.slowdown:+.1%}",
+                f"{change.noise:.1%}",
+                change.verdict,
+            )
+            for change in self.changes
         ]
         table = text_table(("figure", "baseline", "now", "slowdown", "noise", "verdict"), rows)
         return "\n".join([table, *(f"note: {readable(note)}" for note in self.notes)])

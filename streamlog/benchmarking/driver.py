@@ -37,7 +37,11 @@ class Load:
             self.numbers[place % partitions].append(number)
         parts = [[records[number] for number in numbers] for numbers in self.numbers]
         self._columns = [
-            ([one.value for one in part], [one.key for one in part], [one.headers for one in part])
+            (
+                [record.value for record in part],
+                [record.key for record in part],
+                [record.headers for record in part],
+            )
             for part in parts
         ]
 

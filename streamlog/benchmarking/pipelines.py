@@ -19,8 +19,8 @@ from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.formats import uses_registry, written_format
+from streamlog.streams.rows.step_names import lambda_name
 from streamlog.streams.running.main_loop import already_running, topics_read
-from streamlog.streams.running.step_names import lambda_name
 from streamlog.streams.running.topics import input_formats, input_topics
 
 if TYPE_CHECKING:

@@ -112,7 +112,7 @@ class BenchmarkResult(msgspec.Struct, frozen=True, kw_only=True):
         changes = tuple(
             change(name, old[name], new[name], tolerance, resolution) for name in new if name in old
         )
-        verdicts = {one.verdict for one in changes}
+        verdicts = {change.verdict for change in changes}
         notes = {
             f"the baseline is of {baseline.name}": baseline.name != self.name,
             f"the baseline is from another machine: {baseline.machine}": baseline.machine != self.machine,
@@ -184,7 +184,9 @@ def _summary(result: BenchmarkResult) -> Summary:
         f"records/s), {plural(settings.partitions, 'partition')}, sync={settings.sync}"
     )
     header = ("rate", "offered/s", "achieved/s", "p50 ms", "p99 ms", "max ms", "max lag", "outcome")
-    rows = [_row(trial, settings.p99_ms) for trial in sorted(result.trials, key=lambda one: one.rate or 0)]
+    rows = [
+        _row(trial, settings.p99_ms) for trial in sorted(result.trials, key=lambda trial: trial.rate or 0)
+    ]
     typical = min(reversed(result.trials), key=lambda trial: abs((trial.rate or trial.achieved_rate) - rate))
     return Summary(headline, conditions, header, [] if settings.backlog else rows, typical.steps)
 

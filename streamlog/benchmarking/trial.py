@@ -92,7 +92,8 @@ class Trials:
         paired = pipeline.output if self._is_command else None
         if paired:
             records = [
-                one if one.key is not None else replace(one, key=b"%d" % n) for n, one in enumerate(records)
+                record if record.key is not None else replace(record, key=b"%d" % n)
+                for n, record in enumerate(records)
             ]
         self._load = Load(pipeline.topic, records, settings.partitions)
         pipeline.start(cluster, directory, stack, self._timeout)

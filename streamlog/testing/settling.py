@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.core.group.group_state import GroupView, MemberView
-    from streamlog.wire.handlers.readers import Member
+    from streamlog.wire.handlers.readers import ConnectedMember
 
 POLL_MS: Final = 20
 REMOTE_POLL_MS: Final = 50
@@ -362,8 +362,8 @@ class _ProgressCheck:
             else:
                 yield from self._check_partition(group, tp, owner, None if where is None else where.offset)
 
-    def _kafka_members(self, group: GroupView) -> dict[str, Member]:
-        found: dict[str, Member] = {}
+    def _kafka_members(self, group: GroupView) -> dict[str, ConnectedMember]:
+        found: dict[str, ConnectedMember] = {}
         for listener in list(self._backend.listeners):
             found |= listener.readers.members(group.group_id)
         return found

@@ -186,7 +186,14 @@ class NumberSpellings:
         pairs += [("boolean", "integer"), ("boolean", "whole"), ("boolean", "shortest")]
         if "padded" in seen and _scale(seen["padded"]) > _scale(seen["shortest"]):
             pairs.append(("shortest", "padded"))
-        return next(((seen[one], seen[other]) for one, other in pairs if one in seen and other in seen), None)
+        return next(
+            (
+                (seen[spelling], seen[other])
+                for spelling, other in pairs
+                if spelling in seen and other in seen
+            ),
+            None,
+        )
 
 
 def _unusual(keys: Sequence[Any], kind: type, is_mixed: bool) -> tuple[Any, Any] | None:

@@ -72,7 +72,9 @@ class KeyEquality:
                 column = sa.type_coerce(column, sa.types.NullType())
             value = sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
             if name in self.casts:
-                column, value = (one.op("::")(self.casts[name]).self_group() for one in (column, value))
+                column, value = (
+                    operand.op("::")(self.casts[name]).self_group() for operand in (column, value)
+                )
             conditions.append((sa.collate(column, collation) if collation else column) == value)
         return conditions
 

@@ -146,7 +146,9 @@ class _Reader:
                     self._is_unique = keys == [column] if keys else self._is_unique
                     is_computed = database.dialect == "mysql" and (
                         table.name in inspector.get_view_names(table.schema)
-                        or any("computed" in one for one in inspector.get_columns(table.name, table.schema))
+                        or any(
+                            "computed" in column for column in inspector.get_columns(table.name, table.schema)
+                        )
                     )
             else:  # the statement may end in a comment
                 self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))

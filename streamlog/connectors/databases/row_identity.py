@@ -314,7 +314,7 @@ def _contradicted(
     target: Target, doubts: list[tuple[RowEntry, Fields, Fields]]
 ) -> list[tuple[RowEntry, Fields]]:
     """Of entries with their rows and differently spelled keys, return those whose keys really differ."""
-    keys = target.equality.keys_of([one for _, row, key in doubts for one in (row, {**row, **key})])
+    keys = target.equality.keys_of([fields for _, row, key in doubts for fields in (row, {**row, **key})])
     return [(entry, key) for at, (entry, _, key) in enumerate(doubts) if keys[2 * at] != keys[2 * at + 1]]
 
 

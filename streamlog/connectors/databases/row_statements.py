@@ -81,7 +81,7 @@ class RowWriter:
             for index, change in enumerate(changes)
             if id(change) not in failed and (change.key is not None or change.operation == TRUNCATE)
         }
-        last_inserted = {one.target: at for at, one in enumerate(changes) if one.operation == INSERT}
+        last_inserted = {change.target: at for at, change in enumerate(changes) if change.operation == INSERT}
         rejected: list[_Failure] = []
         is_reversed = False
         while True:

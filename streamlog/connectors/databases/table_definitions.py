@@ -330,7 +330,9 @@ class TableDefinitions:
         limit = mysql.KEY_CHARACTERS_MAX if is_indexed else _MYSQL_VARCHAR_MAX
         as_text = converter_for(self._sa, self._sa.Text(), "mysql")
         longest = {
-            size.bit_length(): size for size in sorted(len(as_text(one)) for one in values) if size <= limit
+            size.bit_length(): size
+            for size in sorted(len(as_text(value)) for value in values)
+            if size <= limit
         }
         for bits, size in longest.items():  # spare room avoids an ALTER TABLE for every additional character
             yield from map(self._sa.String, dict.fromkeys((min(2**bits, limit), size)))

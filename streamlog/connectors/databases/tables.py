@@ -198,7 +198,7 @@ class Target:
             checks = set(connection.scalars(sa.text(_MARIADB_CHECKS), names))
             quoted = {name: (f"`{name}`", f'"{name}"') for name in self.types}
             self._json_columns = {
-                n for n in quoted if any(f"json_valid({one})" in checks for one in quoted[n])
+                n for n in quoted if any(f"json_valid({spelling})" in checks for spelling in quoted[n])
             }
         if database.dialect == "postgresql":
             for column in self.table.columns:

@@ -500,7 +500,9 @@ class SinkConnector(Connector):
         with self.cluster.consumer(
             isolation_level="read_committed", auto_offset_reset="earliest"
         ) as consumer:
-            partitions = [one.topic_partition for name in self.topics for one in self.cluster.topic(name)]
+            partitions = [
+                partition.topic_partition for name in self.topics for partition in self.cluster.topic(name)
+            ]
             for tp, end in consumer.end_offsets(partitions).items():
                 end = min(end, stored.get(self._place(tp), 0))
                 consumer.assign([tp])

@@ -30,12 +30,12 @@ from streamlog.sql import syntax
 from streamlog.sql.columns import window_functions
 from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
+from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
 from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
-from streamlog.sql.functions.fast_forms import Variable, fast_form
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
     OPERATORS,

@@ -22,10 +22,10 @@ import msgspec
 
 from streamlog.errors.wording import closest
 from streamlog.sql import syntax
+from streamlog.sql.columns.moving_frames import frame_results
 from streamlog.sql.columns.sort import keys_of, ordered
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import with_one_nan
-from streamlog.sql.functions.moving_frames import frame_results
 from streamlog.sql.functions.registry import wrong_argument_count
 from streamlog.sql.functions.timestamps import EPOCH, to_timestamp
 from streamlog.sql.functions.types import (

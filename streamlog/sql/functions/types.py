@@ -244,7 +244,8 @@ def either(left: SqlType, right: SqlType) -> SqlType:
     if left.fields and [name for name, _ in left.fields] == [name for name, _ in right.fields]:
         pairs = zip(left.fields, right.fields, strict=True)
         return SqlType(
-            "STRUCT", fields=tuple((name, either(one, other)) for (name, one), (_, other) in pairs)
+            "STRUCT",
+            fields=tuple((name, either(field_type, other)) for (name, field_type), (_, other) in pairs),
         )
     return TIMESTAMP if {left.name, right.name} == set(MOMENTS) else UNKNOWN
 
@@ -255,7 +256,7 @@ def needs_promotion(type: SqlType, to: SqlType) -> bool:
         return needs_promotion(type.element, to.element)
     if type.fields and to.fields:
         pairs = zip(type.fields, to.fields, strict=True)
-        return any(needs_promotion(one, other) for (_, one), (_, other) in pairs)
+        return any(needs_promotion(field_type, other) for (_, field_type), (_, other) in pairs)
     return (type.name, to.name) in (("DECIMAL", "DOUBLE"), ("DATE", "TIMESTAMP"))
 
 

@@ -64,7 +64,9 @@ def bounds_of(
     def closeness(pair: tuple[Bound, Bound]) -> tuple[bool, int]:
         first, second = pair
         operands = (first.left, second.left), (first.right, second.right)
-        shared = sum(not set(rows.used([one])).isdisjoint(rows.used([other])) for one, other in operands)
+        shared = sum(
+            not set(rows.used([operand])).isdisjoint(rows.used([other])) for operand, other in operands
+        )
         return first.sign[0] != second.sign[0], shared
 
     return list(max(combinations(bounds, 2), key=closeness)) if len(bounds) > 2 else bounds

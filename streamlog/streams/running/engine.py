@@ -32,7 +32,6 @@ from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
 from streamlog.streams.running.garbage_collection import LARGE_RECORDS, rare_collections
 from streamlog.streams.running.metrics import EngineMetrics
-from streamlog.streams.running.output_buffer import combined
 from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
 from streamlog.streams.running.retries import Retries
@@ -42,6 +41,7 @@ from streamlog.streams.steps.joins.global_table import GlobalTables
 from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk import Disks
 from streamlog.streams.tasks.intake import TakenRecords
+from streamlog.streams.tasks.output_buffer import combined
 from streamlog.streams.tasks.progress import Progress
 from streamlog.streams.tasks.purge import TopicPurger
 from streamlog.streams.tasks.restoration import restore

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.client.recording import SAMPLE_RECORDS, Measurements, Recorder
 from streamlog.client.report import Report, StepReport, StoreReport
 from streamlog.streams.rows.batch import RowBatch
+from streamlog.streams.rows.step_names import step_name
 from streamlog.streams.rows.topology import (
     EVERY,
     Node,
@@ -25,7 +26,6 @@ from streamlog.streams.rows.topology import (
     handed_on,
 )
 from streamlog.streams.rows.typedefs import AnyStore
-from streamlog.streams.running.step_names import step_name
 from streamlog.streams.steps.partials import WindowPartials
 
 if TYPE_CHECKING:

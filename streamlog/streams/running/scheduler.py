@@ -133,7 +133,9 @@ class Scheduler:
                     inputs[tp.topic] = upstream.input(tp.topic, self._state(tp, {}))
                 task.time.prepare(inputs, wall_ms, timeouts)
         if timing.followed:
-            self._writers.log_stalls(timing.followed, max(one.time_ms for one in buffers.values()), wall_ms)
+            self._writers.log_stalls(
+                timing.followed, max(buffer.time_ms for buffer in buffers.values()), wall_ms
+            )
         return taken
 
     def partitions_of(self, task: Task) -> list[TopicPartition]:

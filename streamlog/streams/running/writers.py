@@ -59,7 +59,8 @@ class Writers:
             try:
                 found = committed_with_metadata(self._groups[writer], None)
                 committed = {
-                    tp: (one.offset, decode_progress(one.metadata, False)) for tp, one in found.items()
+                    tp: (commit.offset, decode_progress(commit.metadata, False))
+                    for tp, commit in found.items()
                 }
                 self._states[writer] = self._states_of(writer, committed)
                 self.committed[writer] = committed
@@ -88,7 +89,9 @@ class Writers:
             feed = self._links.feeds[topic]
             for writer in feed.writers:
                 channels = self._channels_of(writer, feed.clock)
-                limit_ms = min((max(one.time_ms, one.ceiling_ms) for one in channels), default=UNLIMITED)
+                limit_ms = min(
+                    (max(channel.time_ms, channel.ceiling_ms) for channel in channels), default=UNLIMITED
+                )
                 if limit_ms >= time_ms:
                     continue
                 stall = self._stalls.get(writer)

@@ -229,10 +229,10 @@ class Task:
         } | {numbers[move.parents[0]] for move in plan.sends if numbers[move.parents[0]] in by_row}
         """The steps whose chunks must be concatenated for a later step."""
 
-    def _runs_before(self, one: Node, other: Node) -> bool:
+    def _runs_before(self, node: Node, other: Node) -> bool:
         """Return whether a step gets each row before another one does, with and without chunks."""
         phases = [self._first, self._by_row, self._gatherers, range(len(self._steps))]
-        early, late = self._numbers[one], self._numbers[other]
+        early, late = self._numbers[node], self._numbers[other]
         return early < late and early in next(phase for phase in phases if early in phase or late in phase)
 
     def owned(self, node: Node, rows: RowBatch) -> RowBatch:

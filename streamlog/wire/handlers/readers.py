@@ -45,7 +45,7 @@ RECONNECT_US: Final = 600_000_000
 """The time for which a disconnected member is remembered."""
 
 
-class Start:
+class StartPosition:
     """The evidence of where a member started to read one assigned partition."""
 
     def __init__(self) -> None:
@@ -54,27 +54,30 @@ class Start:
         """The lowest offset at which it may have started."""
         self.is_shared = False
         """Whether fetches of other members could not be distinguished from its own."""
-        self._holders: set[Start] = set()
+        self._holders: set[StartPosition] = set()
         self._connections: set[Connection] = set()
 
-    def add_fetch(self, connection: Connection, offset: int, holders: set[Start]) -> None:
+    def add_fetch(self, connection: Connection, offset: int, holders: set[StartPosition]) -> None:
         """Count a fetch that one of the holders sent."""
         counted = self._connections if holders == self._holders else ()
-        self._holders, self._connections = holders, {connection, *(one for one in counted if not one.closed)}
+        self._holders, self._connections = (
+            holders,
+            {connection, *(peer for peer in counted if not peer.closed)},
+        )
         self.offset = offset if self.offset is None else min(offset, self.offset)
         self.is_shared |= len(holders) > 1
         if len(self._connections) >= len(holders):
             self.has_started, self._holders, self._connections = True, set(), set()
 
 
-class Member:
+class ConnectedMember:
     """A member as its client sees it. The coordinator may already have removed it."""
 
     def __init__(self, exchange: Exchange) -> None:
         self.client_id, self.connection = exchange.client_id, exchange.connection
         self.assignment: set[Partition] = set()
         """The last assignment that it received."""
-        self.starts: dict[Partition, Start] = {}
+        self.starts: dict[Partition, StartPosition] = {}
         """The partitions that it holds, including those that it has yet to revoke."""
 
 
@@ -82,12 +85,12 @@ class Readers:
     """The members and fetching connections of a listener."""
 
     def __init__(self) -> None:
-        self._groups: dict[str, dict[str, Member]] = {}
-        self._holders: dict[tuple[str, Partition], dict[Start, Member]] = {}
+        self._groups: dict[str, dict[str, ConnectedMember]] = {}
+        self._holders: dict[tuple[str, Partition], dict[StartPosition, ConnectedMember]] = {}
         self._fetchers: dict[tuple[str, Partition], dict[Connection, bool]] = {}
         """The connections by client ID and partition, and whether each may belong to a member."""
 
-    def members(self, group_id: str) -> dict[str, Member]:
+    def members(self, group_id: str) -> dict[str, ConnectedMember]:
         """Return the members that have joined a group and have not asked to leave, by member ID."""
         return self._groups.get(group_id, {}).copy()
 
@@ -104,8 +107,8 @@ class Readers:
             return
         connected = {start for start, member in holders.items() if not member.connection.closed}
         if connection not in fetchers:
-            peers = [one for one in fetchers if one.endpoint is connection.endpoint and not one.closed]
-            fetchers[connection] = bool(waiting) or sum(fetchers[one] for one in peers) < len(holders)
+            peers = [peer for peer in fetchers if peer.endpoint is connection.endpoint and not peer.closed]
+            fetchers[connection] = bool(waiting) or sum(fetchers[peer] for peer in peers) < len(holders)
         for start in waiting if fetchers[connection] else ():
             start.add_fetch(connection, offset, connected | {start})
 
@@ -154,7 +157,9 @@ class Readers:
         elif isinstance(event, ConsumerGroupHeartbeat) and event.member_epoch >= JOIN_EPOCH:
             member = self._member(exchange, group_id, event.member_id)
             if reply.assignment is not None:
-                self._assign(exchange, member, [(one.topic, one.number) for one in reply.assignment])
+                self._assign(
+                    exchange, member, [(assigned.topic, assigned.number) for assigned in reply.assignment]
+                )
 
     def prune(self, now_us: int) -> None:
         """Remove closed connections, and members that have not reconnected."""
@@ -165,18 +170,18 @@ class Readers:
         self._fetchers = {
             key: remaining
             for key, fetchers in self._fetchers.items()
-            if (remaining := {one: is_member for one, is_member in fetchers.items() if not one.closed})
+            if (remaining := {peer: is_member for peer, is_member in fetchers.items() if not peer.closed})
         }
 
-    def _member(self, exchange: Exchange, group_id: str, member_id: str) -> Member:
+    def _member(self, exchange: Exchange, group_id: str, member_id: str) -> ConnectedMember:
         if member_id not in self._groups.get(group_id, ()):
             for name, member in self.members(group_id).items():
                 if member.connection is exchange.connection:  # the client has rejoined with a new ID
                     self._remove(group_id, name)
-            self._groups.setdefault(group_id, {})[member_id] = Member(exchange)
+            self._groups.setdefault(group_id, {})[member_id] = ConnectedMember(exchange)
         return self._groups[group_id][member_id]
 
-    def _assign(self, exchange: Exchange, member: Member, partitions: Iterable[Partition]) -> None:
+    def _assign(self, exchange: Exchange, member: ConnectedMember, partitions: Iterable[Partition]) -> None:
         topics = exchange.cluster.metadata.image.topics
         member.assignment = {
             (name, number)
@@ -184,10 +189,10 @@ class Readers:
             if name in topics and 0 <= number < len(topics[name].partitions)
         }
         for partition in member.assignment - member.starts.keys():
-            start = member.starts[partition] = Start()
+            start = member.starts[partition] = StartPosition()
             self._holders.setdefault((member.client_id, partition), {})[start] = member
 
-    def _keep(self, member: Member, partitions: Collection[Partition]) -> None:
+    def _keep(self, member: ConnectedMember, partitions: Collection[Partition]) -> None:
         for partition in member.starts.keys() - partitions:
             key = member.client_id, partition
             del self._holders[key][member.starts.pop(partition)]

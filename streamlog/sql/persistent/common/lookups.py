@@ -35,4 +35,6 @@ def looked_up(statement: syntax.Query, is_table: Callable[[str], bool]) -> Itera
         if isinstance(query, syntax.Query):
             sources = [query.source, *(join.source for join in query.joins)]
             if query.joins and any(map(is_stream, sources)):
-                yield from (one.name for one in sources if one.query is None and is_table(one.name))
+                yield from (
+                    source.name for source in sources if source.query is None and is_table(source.name)
+                )

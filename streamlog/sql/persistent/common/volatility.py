@@ -34,7 +34,9 @@ def volatile_call(*expressions: syntax.Expression, among: Collection[str] = VOLA
 def is_deterministic(expression: syntax.Expression) -> bool:
     """Return whether an expression calls neither a volatile function nor a user-defined one, which could be."""
     called = (FUNCTIONS.get(part.name) for part in parts_of(expression) if isinstance(part, syntax.Call))
-    return volatile_call(expression) is None and not any(one and one.is_user_defined for one in called)
+    return volatile_call(expression) is None and not any(
+        function and function.is_user_defined for function in called
+    )
 
 
 def check_repeatable(

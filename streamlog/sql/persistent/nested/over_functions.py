@@ -10,6 +10,7 @@ from typing import Any
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
+from streamlog.sql.columns.moving_frames import frame_results
 from streamlog.sql.columns.window_functions import FUNCTIONS, WindowPartition, frames_of, with_common_type
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.accumulators import (
@@ -22,7 +23,6 @@ from streamlog.sql.functions.accumulators import (
     WithNulls,
 )
 from streamlog.sql.functions.aggregates import AGGREGATES, COUNT_ROWS, numbers_only
-from streamlog.sql.functions.moving_frames import frame_results
 from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import widened
 from streamlog.sql.persistent.common.flows import StepContext

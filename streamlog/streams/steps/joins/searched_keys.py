@@ -81,7 +81,10 @@ class SearchedKeys:
             now_ms = max(now_ms, min(record.timestamp, limit_ms))
             others = next(found[side, key]) if (side, key) in found else rules[side].others.get(key, ())
             oldest_ms = now_ms - rules[side].keep_ms
-            yield index, [one for one in others if one.number < record.number and one.timestamp >= oldest_ms]
+            yield (
+                index,
+                [other for other in others if other.number < record.number and other.timestamp >= oldest_ms],
+            )
 
     def _find(self, side: int, key: bytes, values: list[Any]) -> Iterator[list[BufferedRecord]]:
         buffer, search = self._buffer, self._searches[key][side]

@@ -291,17 +291,19 @@ def _combined(lefts: list[_RowsChange], rights: list[_RowsChange]) -> list[_Rows
     on_both_sides = set(map(identity, lefts)).intersection(map(identity, rights))
     if on_both_sides:
         first_lefts, first_rights = (
-            {identity(one): one for one in reversed(side)} for side in (lefts, rights)
+            {identity(change): change for change in reversed(side)} for side in (lefts, rights)
         )
-        last_rights = {identity(one): one for one in rights}
+        last_rights = {identity(change): change for change in rights}
         for both in on_both_sides:
             change, last = first_lefts[both], last_rights[both]
             change.before = change.before[0], first_rights[both].before[1]
             change.after, change.timestamp = last.after, max(change.timestamp, last.timestamp)
         lefts = [
-            one for one in lefts if identity(one) not in on_both_sides or one is first_lefts[identity(one)]
+            change
+            for change in lefts
+            if identity(change) not in on_both_sides or change is first_lefts[identity(change)]
         ]
-        rights = [one for one in rights if identity(one) not in on_both_sides]
+        rights = [change for change in rights if identity(change) not in on_both_sides]
     return sorted(lefts + rights, key=attrgetter("position"))
 
 

@@ -16,7 +16,8 @@ import pytest
 
 import streamlog
 from streamlog.errors import SqlError
-from streamlog.sql.functions import accumulators, moving_frames
+from streamlog.sql.columns import moving_frames
+from streamlog.sql.functions import accumulators
 from streamlog.sql.functions.types import BIGINT, DATE, DECIMAL, TIMESTAMP, UNKNOWN
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from streamlog.sql.persistent.common.flows import shape_of

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from streamlog.streams.running.output_buffer import SEND_RECORDS, combined
+from streamlog.streams.tasks.output_buffer import SEND_RECORDS, combined
 from streamlog.streams.tasks.task import OutputRecords
 
 HEADERS = (("h", b"1"),)

@@ -7,9 +7,9 @@ import random
 
 import pytest
 
-from streamlog.sql.functions import moving_frames
+from streamlog.sql.columns import moving_frames
+from streamlog.sql.columns.moving_frames import frame_results
 from streamlog.sql.functions.aggregates import AGGREGATES, col
-from streamlog.sql.functions.moving_frames import frame_results
 from tests.sql.pull.oracle import databases, random_rows
 
 CALLS = [
