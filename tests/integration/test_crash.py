@@ -45,7 +45,11 @@ def run_and_kill(
         pipe, heard = writer.stdout.fileno(), b""
         lines_wanted = chance.randrange(LINES_BEFORE_KILL_MAX)
         deadline = time.monotonic() + 120
-        while heard.count(b"\n") <= lines_wanted and time.monotonic() < deadline:
+        # The producers can fill a round before the first commit or topic, so some rounds wait for those.
+        awaited = (b"\nG ", b"\nC ") if number % 3 == 1 else ()
+        while heard.count(b"\n") <= lines_wanted or not all(mark in heard for mark in awaited):
+            if time.monotonic() > deadline:
+                break
             if select.select([pipe], [], [], 0.5)[0]:
                 some = os.read(pipe, 1 << 16)
                 if not some:
@@ -67,14 +71,11 @@ def run_and_kill(
 def rounds(path: Path, sync: str, count: int, brokers: int = 1) -> None:
     chance = random.Random(f"{SEED} {sync}")
     said, records = Said(), 0
-    number = 0
-    # Continue until each kind of acknowledgement was seen. A round may end before its first commit or topic.
-    while number < count or (number < 3 * count and not (said.commit_acked > 0 and said.topics)):
+    for number in range(count):
         run_and_kill(path, sync, number, chance, said, brokers)
         records = judge(path, said, alike=brokers > 1)
-        number += 1
     print(
-        f"seed {SEED}, sync={sync}, {brokers} brokers: {number} rounds, {records} records, "
+        f"seed {SEED}, sync={sync}, {brokers} brokers: {count} rounds, {records} records, "
         f"{len(said.acked)} acknowledged one by one"
     )
     assert len(said.acked) > 20 * count and said.commit_acked > 0 and said.topics
