@@ -15,6 +15,7 @@ Version   Changes
           NaN equals NaN, `*` merges the columns of USING, and RANGE over a DATE needs an INTERVAL.
 6         -0.0 within an ARRAY, MAP or STRUCT is the same key as 0.0.
 7         A Decimal parameter has the precision and scale of the same literal.
+8         Over a table, wide moving statistics and moving sums of distinct DOUBLEs are rounded only once.
 """
 
 from __future__ import annotations
@@ -35,7 +36,8 @@ THIRD_SEMANTICS: Final = 3
 FOURTH_SEMANTICS: Final = 4
 FIFTH_SEMANTICS: Final = 5
 SIXTH_SEMANTICS: Final = 6
-SEMANTICS: Final = 7
+SEVENTH_SEMANTICS: Final = 7
+SEMANTICS: Final = 8
 """The version for new definitions, and for queries that are not stored."""
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 

@@ -6,7 +6,7 @@ The frames and the ranking functions are those of pull queries; see `columns.win
 from __future__ import annotations
 
 from math import ceil
-from typing import Any
+from typing import Any, Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.sql import syntax
@@ -18,7 +18,9 @@ from streamlog.sql.functions.accumulators import (
     Deviation,
     Distinct,
     Mode,
+    OfDistinct,
     Percentile,
+    RetractableMoments,
     Variance,
     WithNulls,
 )
@@ -27,12 +29,15 @@ from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import widened
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
-from streamlog.sql.semantics import FOURTH_SEMANTICS
+from streamlog.sql.semantics import FOURTH_SEMANTICS, SEVENTH_SEMANTICS
 from streamlog.sql.typedefs import RowStruct, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate
+
+WIDE_ROWS: Final = 1_000
+"""From this many rows on, exact arithmetic for a statistic is faster than reading each frame in full."""
 
 
 class OverFunction:
@@ -129,7 +134,9 @@ class FrameFunction(OverFunction):
             self.span_ms = max(0, ceil(-low))
         self._about = COUNT_ROWS
         self._of_nothing: Any = None
-        self._exact_total: Aggregate | None = None
+        self._exact: Aggregate | None = None
+        """A form of the aggregate that rounds only its result, for the frames of at least `_exact_rows` rows."""
+        self._exact_rows = 0
         if call.name in ("FIRST_VALUE", "LAST_VALUE"):
             self._aggregate: Aggregate = _End(0 if call.name == "FIRST_VALUE" else -1)
         else:
@@ -148,10 +155,17 @@ class FrameFunction(OverFunction):
         self._types = [scope.check(argument).sure_type for argument in call.arguments[: about.columns]]
         self._about = about = about.for_call(self._types, constants)
         self._of_nothing = about.of_nothing
+        aggregate = about.make(col if self._computes else None, *constants)
         if about.name in ("SUM", "AVG") and step.semantics > FOURTH_SEMANTICS:
             type = self._types[0]
-            self._exact_total = exact_total(col, type, about.name == "AVG", type.name != "DOUBLE", False)
-        return about.make(col if self._computes else None, *constants)
+            self._exact = exact_total(col, type, about.name == "AVG", type.name != "DOUBLE", False)
+        elif step.semantics > SEVENTH_SEMANTICS:
+            if isinstance(aggregate, (Correlation, Deviation, Variance)):
+                self._exact, self._exact_rows = RetractableMoments(col, aggregate), WIDE_ROWS
+            elif about.name in ("SUM_DISTINCT", "AVG_DISTINCT") and self._types[0].name == "DOUBLE":
+                total = exact_total(col, self._types[0], about.name == "AVG_DISTINCT", False, False)
+                self._exact = OfDistinct(col, total)
+        return aggregate
 
     def arguments(self, rows: list[RowStruct]) -> list[list[SqlValue]]:
         columns = super().arguments(rows)
@@ -182,17 +196,21 @@ class FrameFunction(OverFunction):
                 if stop > covered:
                     summary, covered = self._added(summary, values[covered:stop]), stop
                 states.append(summary)
-        elif is_stream or not self._rounds(values):
+            return list(map(self._result, states)), needed
+        if is_stream or not self._rounds(values):
             return frame_results(self._aggregate, values, frames, self._of_nothing, self._keeps_nulls), needed
         # In a table, rounding must not make a recomputed result differ from the one that was emitted.
-        elif self._exact_total is not None:
-            return frame_results(self._exact_total, values, frames, self._of_nothing), needed
-        else:
+        results = {}
+        if self._exact is not None:
+            wide = [(low, high) for low, high in frames if high - low >= self._exact_rows]
+            results = dict(zip(wide, frame_results(self._exact, values, wide, self._of_nothing), strict=True))
+        for low, high in set(frames) - results.keys():
             check_cancelled()
-            states = [self._added(None, values[low:high]) for low, high in frames]
-        result = self._aggregate.result
-        results = [self._of_nothing if state is None else result(state) for state in states]
-        return results, needed
+            results[low, high] = self._result(self._added(None, values[low:high]))
+        return [results[frame] for frame in frames], needed
+
+    def _result(self, state: AggregateState) -> SqlValue:
+        return self._of_nothing if state is None else self._aggregate.result(state)
 
     def _rounds(self, values: list[SqlValue]) -> bool:
         """Return whether a result can depend on how the values of its frame are split into partial aggregates."""

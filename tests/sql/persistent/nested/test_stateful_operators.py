@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from datetime import date, datetime, timezone
 from decimal import Decimal
 from math import fsum
-from statistics import mode
+from statistics import mode, variance
 from unittest import mock
 from zlib import crc32
 
@@ -21,7 +21,7 @@ from streamlog.sql.functions import accumulators
 from streamlog.sql.functions.types import BIGINT, DATE, DECIMAL, TIMESTAMP, UNKNOWN
 from streamlog.sql.persistent.catalogue.entries import Catalogue
 from streamlog.sql.persistent.common.flows import shape_of
-from streamlog.sql.persistent.nested import joins
+from streamlog.sql.persistent.nested import joins, over_functions
 from streamlog.sql.persistent.nested.stored_rows import RowFormat
 from streamlog.sql.persistent.planner import Planner
 from streamlog.sql.pull import range_index
@@ -314,6 +314,29 @@ def test_wide_float_frames_of_a_table_are_exact():
         found = scattered(run, 80, 30, values.__getitem__)
     sums = [fsum(values[max(0, id - 40) : id + 1]) for id in range(80)]
     assert found == Counter(enumerate(sums))
+
+
+@pytest.mark.parametrize(
+    ("call", "expected"),
+    [
+        ("VARIANCE(", lambda frame: variance(frame) if frame[1:] else None),
+        ("SUM(DISTINCT ", lambda frame: fsum(set(frame))),
+        ("AVG(DISTINCT ", lambda frame: fsum(set(frame)) / len(set(frame))),
+    ],
+)
+def test_wide_frames_of_a_table_are_not_read_for_each_row(call, expected, monkeypatch):
+    widths, added = [], over_functions.FrameFunction._added
+    monkeypatch.setattr(over_functions, "WIDE_ROWS", 10)
+    monkeypatch.setattr(
+        over_functions.FrameFunction, "_added", lambda *given: widths.append(len(given[2])) or added(*given)
+    )
+    moving = f"SELECT id, {call}CAST(v AS DOUBLE) / 7) OVER (ORDER BY id ROWS 40 PRECEDING) AS x FROM t"
+    # A retraction that differs from the emitted row would leave a second group for its ID.
+    with running("TABLE", f"SELECT id, x FROM ({moving}) GROUP BY id, x", partitions=2) as run:
+        found = scattered(run, 80, 30, lambda id: id % 23)
+    frames = [[id % 23 / 7 for id in range(max(0, last - 40), last + 1)] for last in range(80)]
+    assert [x for _, x in sorted(found.elements())] == pytest.approx(list(map(expected, frames)), abs=1e-6)
+    assert max(widths, default=0) < 10
 
 
 @IN_ANY_WAY
