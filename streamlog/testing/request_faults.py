@@ -45,6 +45,7 @@ from streamlog.testing.observing import is_observing
 from streamlog.wire.protocol.codec import APIS
 
 if TYPE_CHECKING:
+    from streamlog.aio.cluster import Cluster as AsyncCluster
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.turns.turn import RequestHandler
     from streamlog.client.cluster.cluster import Cluster
@@ -106,7 +107,7 @@ class Faults:
     are the reads made by `settle`, `read_records` and the other helpers in this package.
 
     Args:
-        cluster: A cluster whose brokers run in this process.
+        cluster: A blocking or asyncio cluster whose brokers run in this process.
 
     Example:
         ```python
@@ -117,7 +118,10 @@ class Faults:
         ```
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: Cluster | AsyncCluster) -> None:
+        from streamlog.aio.cluster import blocking_of
+
+        cluster = blocking_of(cluster)
         self._backend = backend = brokers_of(cluster)
         backend.check_usable()
         self._cluster = cluster

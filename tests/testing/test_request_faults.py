@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterator
 
 import pytest
 
-from streamlog import Cluster
+from streamlog import Cluster, aio
 from streamlog.errors import (
     ConfigError,
     CoordinatorNotAvailableError,
@@ -210,3 +211,15 @@ def test_cluster_without_faults_has_no_wrapped_methods(cluster: Cluster, client:
     assert not {"set_running_brokers", "leader_of"} & set(vars(backend))
     assert "put" not in vars(backend.broker)
     assert not {"handle", "_run"} & set(vars(backend.listeners[0].requests))
+
+
+def test_faults_apply_to_an_asyncio_cluster() -> None:
+    async def main() -> int:
+        async with aio.open(":memory:") as cluster, cluster.producer() as producer:
+            await cluster.create_topic("orders", partitions=2)
+            fault = Faults(cluster).fail_next("Produce", NotLeaderOrFollowerError)
+            await producer.send("orders", b"order-1")
+            await producer.flush()
+            return fault.met
+
+    assert asyncio.run(main()) == 1
