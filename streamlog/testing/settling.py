@@ -37,6 +37,7 @@ from streamlog.core.group.group_state import State
 from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
 from streamlog.wire.handlers.patterns import matching_topics
 
@@ -166,6 +167,8 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
                 backend.check_usable()
                 stuck = [Stuck(None, f"cannot inspect the consumer groups: {error}")]
             if not stuck:
+                if brokers is not None:
+                    _warn_of_undiscovered_topics(cluster, brokers, groups)
                 return
             left_ms = deadline_ms - clock.monotonic_ms()
             if left_ms <= 0:
@@ -173,6 +176,31 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
             changes.wait(left_ms)
     finally:
         changes.close()
+
+
+def _warn_of_undiscovered_topics(cluster: Cluster, brokers: BrokerCluster, groups: list[str] | None) -> None:
+    """Log the topics that a Kafka client may still subscribe to. The evidence is too weak to wait for them."""
+    existing = set(cluster.topics)
+    for group in (hosted.view for hosted in _hosted_groups(brokers, groups)):
+        if (group.group_type, group.protocol_type) != ("classic", "consumer"):
+            continue
+        names: set[str] = set()
+        for listener in list(brokers.listeners):
+            for member in listener.readers.members(group.group_id).values():
+                names |= listener.readers.undiscovered(member.client_id, _subscribed(group), existing)
+        if names:
+            Logger("streamlog.testing").log(
+                WARNING,
+                "settle() did not wait for group %r to read %s, which its client has not discovered; if the "
+                "group should read a topic, create it before subscribing, or set group.protocol=consumer",
+                group.group_id,
+                ", ".join(map(repr, sorted(names))),
+            )
+
+
+def _subscribed(group: GroupView) -> set[str]:
+    subscriptions = [decode_subscription(member.metadata) for member in group.members if member.metadata]
+    return {name for subscription in subscriptions for name in subscription.topics}
 
 
 def _written(cluster: Cluster) -> int:
@@ -301,12 +329,19 @@ def _stuck(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]:
         hosted = found.get(name)
         if hosted is None or (groups is not None and not hosted.view.members):
             yield Stuck(name, "has no members")
-        elif (view := hosted.view).state not in (State.STABLE, State.EMPTY):
+        elif _is_rebalancing(view := hosted.view):
             yield Stuck(name, f"is rebalancing ({view.state.value})")
         else:
             yield from progress.check_group(view)
             if hosted.view != view:
                 yield Stuck(name, "changed during the check")
+
+
+def _is_rebalancing(group: GroupView) -> bool:
+    """A stopped static member keeps its group in a rebalance until it returns, so only the others count."""
+    if group.group_type == "consumer":
+        return not all(member.is_reconciled or member.is_stopped for member in group.members)
+    return group.state not in (State.STABLE, State.EMPTY)
 
 
 class _ProgressCheck:
@@ -330,10 +365,8 @@ class _ProgressCheck:
         """Yield an entry for each partition that a group has not finished."""
         are_consumers = group.protocol_type == "consumer"
         owners = group.owners() if are_consumers else {}
-        names: set[str] = set()
+        names = _subscribed(group) if are_consumers else set()
         for member in group.members if are_consumers else ():
-            if member.metadata:
-                names.update(decode_subscription(member.metadata).topics)
             if not self._backend.metadata.image.acls:  # ACLs may hide a matching topic from the member
                 names.update(matching_topics(member.pattern, self._backend))
         committed = self._backend.coordinator.committed(group.group_id, None)
@@ -386,7 +419,7 @@ class _ProgressCheck:
     ) -> Iterator[Stuck]:
         view = settled_view_of(self._backend.partition(*tp))
         end = view.high_watermark
-        reader = None if owner is None else self._reader(group, tp, owner, end)
+        reader = None if owner is None or owner.is_stopped else self._reader(group, tp, owner, end)
         if reader is not None and committed is None:
             if not reader.has_position:  # with auto.offset.reset=latest it could miss a record sent now
                 why = "assigned, but the consumer has not started reading" + reader.doubt
@@ -402,7 +435,8 @@ class _ProgressCheck:
         elif not _has_records(self._cluster, tp, start):
             return  # only transaction markers and aborted records remain
         elif reader is None:
-            why = "unread records remain, and the group has no members"
+            cause = "the group has no members" if owner is None else "its static member has stopped"
+            why = f"unread records remain, and {cause}"
         elif reader.position is None or reader.position < end:
             why = "not read to the end"
         else:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from queue import Queue
 from threading import Thread
 
@@ -96,6 +96,33 @@ def test_static_member_is_a_leak_only_while_connected(cluster: Cluster, connect:
         WireGroup(client).join("a", instance_id="host")
         assert "still in its group" in Leaks().found(cluster)[0]
     assert Leaks().found(cluster) == []
+
+
+def test_stopped_static_member_is_awaited_only_for_unread_records(cluster: Cluster, connect: Connect) -> None:
+    group = WireGroup(connect())
+    epoch, _ = group.join("a", instance_id="host")
+    assert [group.commit("a", epoch, number) for number in range(2)] == [0, 0]
+    group.heartbeat("a", -2, instance_id="host")
+    settle(cluster, 0)
+    with cluster.producer() as producer:
+        producer.send("orders", b"new", partition=1)
+    assert_stuck(cluster, "orders-1: unread records remain, and its static member has stopped")
+
+
+@pytest.mark.parametrize(("topics", "warns"), [(["a", "a2"], True), (["^a.*"], True), (["a"], False)])
+def test_undiscovered_topic_is_logged(streamlog_cluster, kafka_bootstrap, caplog, topics, warns) -> None:
+    confluent_kafka = pytest.importorskip("confluent_kafka")
+    streamlog_cluster.create_topic("a", partitions=2)
+    options = {"bootstrap.servers": kafka_bootstrap, "group.id": "billing"}
+    with closing(confluent_kafka.Consumer(options)) as consumer:
+        consumer.subscribe(topics)
+        until(lambda: consumer.poll(0.01) is None and consumer.assignment())
+        settle(streamlog_cluster, 60)
+        assert "settle()" not in caplog.text
+        streamlog_cluster.create_topic("a2", partitions=2)
+        settle(streamlog_cluster, 60)
+        is_discovered = any(tp.topic == "a2" for tp in consumer.assignment())
+        assert is_discovered or ("did not wait for group 'billing' to read 'a2'" in caplog.text) == warns
 
 
 @pytest.mark.parametrize("records_before", [0, 3])

@@ -43,7 +43,7 @@ from typing import Final
 
 import msgspec
 
-from streamlog.core.group.consumer_members import ConsumerMember, TargetMetadata
+from streamlog.core.group.consumer_members import STATIC_LEAVE_EPOCH, ConsumerMember, TargetMetadata
 from streamlog.core.group.consumer_protocol import (
     Assignment,
     Subscription,
@@ -457,9 +457,13 @@ class MemberView(msgspec.Struct, frozen=True, gc=False):
     assignment: bytes
     pattern: str = ""
     """The regular expression that a member of the consumer protocol subscribes to."""
+    is_reconciled: bool = False
+    """Whether a member of the consumer protocol has its target assignment."""
+    is_stopped: bool = False
+    """Whether it is a static member of the consumer protocol that has left, and keeps its partitions."""
 
     @classmethod
-    def of_consumer(cls, member: ConsumerMember) -> MemberView:
+    def of_consumer(cls, member: ConsumerMember, group_epoch: int) -> MemberView:
         """Describe a member of the consumer protocol in the classic encoding, which all readers decode."""
         partitions = tuple(TopicPartition(topic, number) for topic, number, _ in sorted(member.held))
         return cls(
@@ -470,6 +474,8 @@ class MemberView(msgspec.Struct, frozen=True, gc=False):
             encode_subscription(Subscription(member.topics)),
             encode_assignment(Assignment(partitions)),
             member.pattern,
+            member.is_reconciled(group_epoch),
+            member.epoch == STATIC_LEAVE_EPOCH,
         )
 
 
@@ -518,6 +524,10 @@ class GroupView(msgspec.Struct, frozen=True, gc=False):
             group.protocol_type,
             group.protocol,
             group.leader,
-            members + tuple(MemberView.of_consumer(member) for _, member in sorted(group.consumers.items())),
+            members
+            + tuple(
+                MemberView.of_consumer(member, group.generation)
+                for _, member in sorted(group.consumers.items())
+            ),
             "classic" if group.target is None else "consumer",
         )

@@ -38,7 +38,8 @@ def metadata(exchange: Exchange) -> Message:
     cluster, request = exchange.cluster, exchange.message
     exchange.listener.open_missing_endpoints()
     requested = request["topics"]
-    if requested is None or (not requested and exchange.version == 0):
+    is_listing = requested is None or (not requested and exchange.version == 0)
+    if is_listing:
         topics = [_described(exchange, image) for _, image in sorted(cluster.topics.copy().items())]
     else:
         may_create = exchange.listener.options.auto_create_topics and (
@@ -50,6 +51,7 @@ def metadata(exchange: Exchange) -> Message:
             for topic in requested
         )
         topics = [_requested_topic(exchange, name, topic_id, may_create) for name, topic_id in named]
+    exchange.listener.readers.on_metadata(exchange, topics, is_listing)
     return {
         "brokers": brokers_of(exchange),
         "cluster_id": exchange.listener.cluster_id,

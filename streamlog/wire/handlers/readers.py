@@ -7,7 +7,7 @@ that it has a position. A Fetch names its client ID, which consumers often share
     there are members that hold it under that client ID. It started at the lowest of those offsets, or later.
 
 A connection that no member accounts for belongs to a consumer without a group, and is ignored.
-Only the reactor thread changes this state. Any thread may call `members` and `fetched`.
+Only the reactor thread changes this state. Any thread may call `members`, `fetched` and `undiscovered`.
 
 Not implemented: recognizing a consumer without a group that has the client ID of a member, and that begins to
 read between that member's assignment and its first fetch.
@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable
 
     from streamlog.wire.handlers.exchange import Exchange
+    from streamlog.wire.protocol.codec import Message
     from streamlog.wire.server.connection import Connection
 
 Partition = tuple[str, int]
@@ -81,6 +82,18 @@ class ConnectedMember:
         """The partitions that it holds, including those that it has yet to revoke."""
 
 
+class TopicLookups:
+    """What the Metadata responses have told one client ID about the topics that do not exist."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.listed: set[str] | None = None
+        """The result of its last request for all topics."""
+        self.found: set[str] = set()
+        self.missing: set[str] = set()
+        """With `found`, the result of its last request in which only some of the named topics existed."""
+
+
 class Readers:
     """The members and fetching connections of a listener."""
 
@@ -89,6 +102,7 @@ class Readers:
         self._holders: dict[tuple[str, Partition], dict[StartPosition, ConnectedMember]] = {}
         self._fetchers: dict[tuple[str, Partition], dict[Connection, bool]] = {}
         """The connections by client ID and partition, and whether each may belong to a member."""
+        self._lookups: dict[str, TopicLookups] = {}
 
     def members(self, group_id: str) -> dict[str, ConnectedMember]:
         """Return the members that have joined a group and have not asked to leave, by member ID."""
@@ -97,6 +111,27 @@ class Readers:
     def fetched(self) -> set[Partition]:
         """Return the partitions that current or recent connections have fetched."""
         return {partition for _, partition in self._fetchers.copy()}
+
+    def undiscovered(self, client_id: str, subscribed: set[str], existing: set[str]) -> set[str]:
+        """Return the topics that a classic consumer may add to its subscription once it learns of them.
+
+        It resolves patterns itself, and librdkafka also leaves out the named topics that do not exist.
+        """
+        lookups = self._lookups.get(client_id)
+        if lookups is None:
+            return set()
+        named = lookups.missing & existing if lookups.found & subscribed else set()
+        return (named if lookups.listed is None else named | (existing - lookups.listed)) - subscribed
+
+    def on_metadata(self, exchange: Exchange, topics: list[Message], is_listing: bool) -> None:
+        """Record the topics of a Metadata response."""
+        found = {topic["name"] for topic in topics if topic["partitions"]}
+        lookups = self._lookups.setdefault(exchange.client_id, TopicLookups(exchange.connection))
+        lookups.connection = exchange.connection
+        if is_listing:
+            lookups.listed = found
+        elif 0 < len(found) < len(topics):
+            lookups.found, lookups.missing = found, {topic["name"] for topic in topics} - found
 
     def on_fetch(self, exchange: Exchange, partition: Partition, offset: int) -> None:
         """Record a new, valid fetch of a partition."""
@@ -167,6 +202,13 @@ class Readers:
             for name, member in self.members(group_id).items():
                 if member.connection.closed and now_us - member.connection.used_us > RECONNECT_US:
                     self._remove(group_id, name)
+        clients = {member.client_id for members in self._groups.values() for member in members.values()}
+        self._lookups = {
+            client_id: lookups
+            for client_id, lookups in self._lookups.items()
+            if client_id in clients
+            or (not lookups.connection.closed and lookups.connection.client_id == client_id)
+        }
         self._fetchers = {
             key: remaining
             for key, fetchers in self._fetchers.items()
