@@ -38,6 +38,11 @@ class SchemaRegistryUnavailableError(SchemaRegistryError, retriable=True):
     error_code = 50003
 
 
+def is_denied(error: SchemaRegistryError) -> bool:
+    """Return whether a remote registry rejected a request because of the credentials or its read-only mode."""
+    return bool(error.facts.get("is_denied"))
+
+
 def is_fault_of_record(error: BaseException) -> bool:
     """Return whether an error policy may skip the record that was being processed when `error` was raised.
 

@@ -6,21 +6,24 @@ another subject may have had the schema first. The order of versions comes from 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from functools import cmp_to_key
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
-from streamlog.errors.schemas import IncompatibleSchemaError, SchemaNotFoundError, SchemaRegistryError
+from streamlog.errors.schemas import (
+    IncompatibleSchemaError,
+    SchemaNotFoundError,
+    SchemaRegistryError,
+    is_denied,
+)
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
-from streamlog.schemas.registry import Registry, check_rules
+from streamlog.schemas.registry import Registry, check_rules, if_available
 
 if TYPE_CHECKING:
     from streamlog.client.schema_registry import RegisteredSchema
     from streamlog.client.serde import SchemaSerde
-
-T = TypeVar("T")
 
 
 class Adoption:
@@ -39,11 +42,23 @@ class Adoption:
         used = {frames.frame_of(data) for data in column if data}
         found, age = self._source.decoder.schemas(sorted(used - self._adopted)), cmp_to_key(self._compare)
         for frame, schema in sorted(found.items(), key=lambda item: age(item[1])):
-            added = self._add(schema)
+            added = self._add_if_permitted(schema)
             if self._source is not self._target and len(frame) == frames.ID_BYTES:
                 self._replacements[frame] = frames.id_frame((added or self._in_target_context(schema)).id)
             self._adopted.add(frame)
         return self._replacements
+
+    def _add_if_permitted(self, schema: RegisteredSchema) -> RegisteredSchema | None:
+        """Add a schema. A serde that names another subject, or registers nothing, needs no access to this one."""
+        try:
+            return self._add(schema)
+        except SchemaRegistryError as error:
+            needs_access = self._serde.auto_register and self._serde.subject in (None, self._subject)
+            if needs_access or not is_denied(error):
+                raise
+            message = "the schema %d is not added to %s, or checked against it: %s"
+            Logger("streamlog.schemas").log(WARNING, message, schema.id, self._subject, error)
+            return None
 
     def _add(self, schema: RegisteredSchema) -> RegisteredSchema | None:
         """Make a schema a version of the output's subject. Return None if it should not become one."""
@@ -113,7 +128,7 @@ class Adoption:
         return schema.id - other.id if schema.context == other.context else 1
 
     def _subjects(self, schema: RegisteredSchema) -> list[str]:
-        return _if_available(lambda: self._source.in_context(schema.context).subjects_of(schema.id))
+        return if_available(lambda: self._source.in_context(schema.context).subjects_of(schema.id))
 
     def _history(self, context: str, subject: str) -> dict[object, int]:
         """Return the version number of each schema of a subject, by content."""
@@ -124,19 +139,9 @@ class Adoption:
                 self._contents[key] = _content(registry.get(subject, version, deleted=True))
             return self._contents[key], version
 
-        return dict(_if_available(lambda: list(map(entry, registry.versions(subject, deleted=True)))))
+        return dict(if_available(lambda: list(map(entry, registry.versions(subject, deleted=True)))))
 
 
 def _content(schema: RegisteredSchema) -> object:
     """Return what identifies a schema among the versions of a subject, and is the same in every context."""
     return schema.type, schema.schema, tuple((one.name, one.version) for one in schema.references)
-
-
-def _if_available(read: Callable[[], list[T]]) -> list[T]:
-    """Return a listing, which is empty if the registry lacks it or denies access to it. Raise for an outage."""
-    try:
-        return read()
-    except SchemaRegistryError as error:
-        if error.retriable:
-            raise
-        return []

@@ -28,6 +28,8 @@ from streamlog.schemas.arguments import NUMBER_MAX
 REQUEST_SECONDS: Final = 15
 NO_ENDPOINT: Final = (404, 405)
 """The error codes for a path and for a method that a registry does not have."""
+_NOT_PERMITTED: Final = 42205
+"""The error code for a write in read-only mode."""
 _BACKOFF_MS: Final = 50
 _BACKOFF_MS_MAX: Final = 1_000
 _MEDIA_TYPE: Final = "application/vnd.schemaregistry.v1+json"
@@ -154,9 +156,13 @@ class Connection:
         if status == 200 and document is not None:
             return document
         if status in (401, 403):
-            hint = "check the user name and password in schema_registry_url, or bearer_auth_token"
+            hint = "the user name and password in" if status == 401 else "the permissions of the user in"
             raise self.unavailable(
-                f"HTTP status {status}; {hint}", retriable=False, error_code=code or status
+                f"HTTP status {status} for {method} /{target}: {message}; check {hint} schema_registry_url, "
+                "or bearer_auth_token",
+                retriable=False,
+                error_code=code or status,
+                is_denied=True,
             )
         if status >= 500 or status in (408, 429):
             raise self.unavailable(f"HTTP status {status}: {message}")
@@ -165,6 +171,8 @@ class Connection:
                 f"the response, with HTTP status {status}, is not that of a schema registry"
             )
         code = code or status  # Apicurio sends 0
+        if code == _NOT_PERMITTED:
+            raise SchemaRegistryError(message, error_code=code, is_denied=True)
         facts = {"messages": (message,)} if status == 409 else {}
         raise _ERRORS.get(code, SchemaRegistryError)(message, error_code=code, **facts)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from operator import attrgetter
-from typing import Any, Final, cast
+from typing import Any, Final, TypeVar, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -20,8 +20,9 @@ from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_re
 from streamlog.schemas.documents import context_of
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
-from streamlog.values.shapes import Misfit, decode_exactly, to_json
+from streamlog.values.shapes import Misfit, TypeShape, decode_exactly, to_json
 
+T = TypeVar("T")
 _headers: Final = attrgetter("headers")
 
 
@@ -30,6 +31,8 @@ class Registry(SchemaRegistry):
 
     def __init__(self) -> None:
         self.decoder = Decoder(self.find, self._parse)
+        self.key_writers: dict[str, dict[tuple[str | None, int, tuple[int, ...]], TypeShape]] = {}
+        """The key shapes that have been read from each topic, by subject, id and message indexes."""
 
     @property
     def may_have_schemas(self) -> bool:
@@ -147,6 +150,16 @@ class Registry(SchemaRegistry):
 def registry_of(cluster: Any) -> Registry:
     """Return a cluster's registry."""
     return cast(Registry, cluster.schemas)
+
+
+def if_available(read: Callable[[], list[T]]) -> list[T]:
+    """Return a listing, which is empty if the registry lacks it or denies access to it. Raise for an outage."""
+    try:
+        return read()
+    except SchemaRegistryError as error:
+        if error.retriable:
+            raise
+        return []
 
 
 def check_rules(schema: RegisteredSchema | None, applied: tuple[str, ...] = ()) -> None:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from warnings import warn
 
 from streamlog.errors import AuthorizationError, DeserializationError, SerializationError
-from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_fault_of_record
+from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied, is_fault_of_record
 from streamlog.schemas import frames
 from streamlog.schemas.arguments import Candidate
 from streamlog.schemas.decoding import Writer, mismatch
@@ -77,7 +77,17 @@ class Bound:
     def _register(self, subject: str, candidate: Candidate) -> RegisteredSchema:
         arguments = subject, candidate.text, candidate.type, candidate.references
         if self._serde.auto_register:
-            return self._registry.register(*arguments)
+            try:
+                return self._registry.register(*arguments)
+            except SchemaRegistryError as error:
+                if not is_denied(error):
+                    raise
+                raise type(error)(
+                    f"{error}; to use a schema that {subject} already has, set auto_register=False",
+                    retriable=False,
+                    error_code=error.error_code,
+                    is_denied=True,
+                ) from None
         try:
             return self._registry.lookup(*arguments)
         except SchemaNotFoundError as error:

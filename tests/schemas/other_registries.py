@@ -24,11 +24,13 @@ class Mock(ExitStack):
         requests: The method and path of each request.
         lag: The number of reads that will find nothing, as on a follower that has not caught up.
         lost: The number of requests that will take effect, but get the response of a failing proxy.
+        overrides: The status and body for the requests whose `METHOD PATH` matches a pattern.
     """
 
     def __init__(self):
         super().__init__()
         self.requests, self.lag, self.lost, self._clusters = [], 0, 0, {}
+        self.overrides = {}
         self.url = self.enter_context(HttpServer(self._serve, feature="a mock", extra="schemas")).url
 
     def cluster(self, context="."):
@@ -43,7 +45,9 @@ class Mock(ExitStack):
         method, path = environ["REQUEST_METHOD"], environ["REQUEST_URI"].partition("?")[0]
         self.requests.append((method, path))
         body = environ["wsgi.input"].read()
-        if self.lag and (method == "GET" or re.fullmatch("/subjects/[^/]+", path)):
+        if patterns := [one for one in self.overrides if re.fullmatch(one, f"{method} {path}")]:
+            status, document = self.overrides[patterns[0]]
+        elif self.lag and (method == "GET" or re.fullmatch("/subjects/[^/]+", path)):
             self.lag -= 1
             status, document = 404, {"error_code": 40403 if "/schemas/" in path else 40401, "message": "no"}
         else:

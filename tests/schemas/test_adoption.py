@@ -23,8 +23,8 @@ def copy(cluster, format="schema"):
     app.run(stop_at_end=True)
 
 
-def output(cluster, key=False):
-    found = [one for partition in cluster.topic("out") for one in partition.read()]
+def output(cluster, key=False, topic="out"):
+    found = [one for partition in cluster.topic(topic) for one in partition.read()]
     return [cluster.schemas.decode(one, key=key).value for one in found]
 
 
@@ -106,3 +106,31 @@ def test_keys_that_are_merged_from_two_contexts_are_rejected(remote):
     app.stream("in", key=format, value=format).merge(app.stream("more", key=serde.avro(OLD))).to("out")
     with pytest.raises(errors.ConfigError, match="several contexts"):
         app.run(stop_at_end=True)
+
+
+@pytest.mark.parametrize(("method", "code"), [(".*", 40101), (".*", 40301), ("POST", 40301), ("POST", 42205)])
+def test_input_with_a_subject_needs_no_other_subject(method, code, caplog):
+    with Confluent() as mock, mock.connect() as cluster:
+        mock.overrides[f"{method} /subjects/(out|shop|sums)-.*"] = code // 100, {"error_code": code}
+        write(cluster, serde.avro(OLD, subject="orders"))
+        cluster.create_topic("other", partitions=2)
+        with cluster.producer(value_serializer=(format := serde.avro(Order, subject="orders"))) as producer:
+            producer.send("other", Order(1))
+        app = Streams(cluster, "shop")
+        orders = app.stream("in", key=format, value=format)
+        orders.to("out")
+        orders.group_by(col.id).reduce(lambda a, b: Order(a.id + b.id)).to_stream().to("sums")
+        app.run(stop_at_end=True)
+        assert output(cluster) == output(cluster, key=True) == [{"id": 1}] * 2
+        assert output(cluster, topic="sums")[-1]["id"] == 2
+        assert (cluster.schemas.subjects(), cluster.schemas.versions("orders")) == (["orders"], [1, 2])
+    assert "not added to out-value" in caplog.text
+
+
+@pytest.mark.parametrize("subject", [None, ":.staging:orders"])
+def test_denied_subject_is_an_error_if_the_output_needs_it(subject):
+    with Confluent() as mock, mock.connect() as cluster:
+        mock.overrides["POST /subjects/out-.*/versions"] = 403, {}
+        write(cluster, format := serde.avro(OLD, subject=subject))
+        with pytest.raises(errors.SchemaRegistryError, match="403"):
+            copy(cluster, format)

@@ -3,7 +3,8 @@
 Within an application, every value begins with the id of its schema, so that it can be stored and repartitioned
 without its headers. An id in a header is moved there when the record is read, and back when it is written.
 Values that the application itself encodes for state or repartitioning use the subject `APPLICATION-NAME-value`.
-The `subject` of an input's serde describes only that input, so no schema of a value or an output is added to it.
+The `subject` of an input's serde describes only that input, so no schema of a value or an output is added to it,
+unless the registry denies the application its own subject.
 """
 
 from __future__ import annotations
@@ -20,6 +21,7 @@ from msgspec.structs import replace
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
+from streamlog.errors.schemas import SchemaRegistryError, is_denied
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.adoption import Adoption
@@ -99,6 +101,19 @@ class SchemaFormat(Format):
             codec = replace(codec, subject=f":{context}:{subject}" if context else subject)
         return Bound(codec, self._cluster(), self._own_topic, self._is_key)
 
+    @cached_property
+    def _own_writer(self) -> Bound:
+        """The same serde for writing, or one with the input's subject if the registry denies access to its own."""
+        try:
+            self._own.prepare()
+        except SchemaRegistryError as error:
+            if not is_denied(error) or self.serde.subject in (None, self._own.subject):
+                raise
+            message = "changed values use the subject %s, because %s cannot be registered: %s"
+            Logger("streamlog.streams").log(WARNING, message, self.serde.subject, self._own.subject, error)
+            return self.bound(self._own_topic)
+        return self._own
+
     def _decode_one(self, data: bytes) -> Value:
         decode = self._own.deserialize
         try:
@@ -110,7 +125,7 @@ class SchemaFormat(Format):
             return decode(frame + data)
 
     def _encode_one(self, value: Value) -> bytes:
-        return self._own.serialize(value)
+        return self._own_writer.serialize(value)
 
     def decode(self, column: Bytes) -> list[Value]:
         bound = self._own
