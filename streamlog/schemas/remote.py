@@ -10,7 +10,7 @@ Invariants:
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -247,7 +247,14 @@ class RemoteRegistry(Registry):
 
     def _with_id(self, subject: str, candidate: Candidate, id: int) -> RegisteredSchema:
         """Find the version that a registration has returned the id of. A lookup may match another, or none."""
-        for read in (partial(self._matching, subject, candidate), partial(self._version, subject, LATEST)):
+
+        def reads() -> Iterator[Callable[[], RegisteredSchema]]:
+            yield partial(self._matching, subject, candidate)
+            yield partial(self._version, subject, LATEST)
+            for version in reversed(self.versions(subject)):
+                yield partial(self._version, subject, version)
+
+        for read in reads():
             with suppress(SchemaNotFoundError):
                 if (schema := read()).id == id and schema.context == context_of(subject, self._context):
                     return schema
