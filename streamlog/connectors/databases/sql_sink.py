@@ -80,7 +80,19 @@ def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evol
     """
     if table is not None and (not table or _is_reserved(table)):
         raise ConfigError(f"table={table!r}; allowed: another name", option="table", value=table)
-    return SqlSink(Database(url), table, key, auto_evolve)
+    database = Database(url)
+    if database.dialect == "sqlite":
+        _check_file(url, database.engine.url.database)
+    return SqlSink(database, table, key, auto_evolve)
+
+
+def _check_file(url: str, file: str | None) -> None:
+    """Reject a SQLite URL whose file name is empty, and warn of one that selects an in-memory database."""
+    if file == "":
+        raise ConfigError(f"{url!r} names no file; allowed: sqlite:///FILE", option="url", value=url)
+    if file in (None, ":memory:", "file::memory:"):
+        message = "%s is an in-memory database, so its rows are lost when the sink stops; use sqlite:///FILE"
+        Logger("streamlog.connectors").log(WARNING, message, url)
 
 
 class SqlSink:

@@ -39,14 +39,18 @@ class UnknownIds:
                 continue
             frame = frames.frame_of(frames.with_header_frame(data, record.headers, header))
             id, subject = frames.identifier(frame) if frame else 0, f"{record.topic}-{part}"
-            if not id or id in (seen := self._seen.setdefault(subject, set())) or len(seen) >= _IDS_MAX:
+            may_be_integer = len(data) == 8 and data.startswith(frame)
+            if not id or (may_be_integer and not registry.may_have_schemas):
                 continue
-            seen.add(id)
-            if len(data) != 8 or registry.latest(subject):  # otherwise it is probably a 64-bit integer
-                Logger("streamlog.connectors").log(
-                    WARNING,
-                    "%s",
-                    f"the registry has no schema with the id {id}, which the {part} of {record.topic}-"
-                    f"{record.partition}@{record.offset} names. Such {part}s are written undecoded; to decode "
-                    "them, reset the sink's offsets when the registry has the schema",
-                )
+            entry = "int64" if may_be_integer else id  # integers would name many ids
+            if entry in (seen := self._seen.setdefault(subject, set())) or len(seen) >= _IDS_MAX:
+                continue
+            seen.add(entry)
+            caveat = ", unless it is a 64-bit integer" if may_be_integer else ""
+            Logger("streamlog.connectors").log(
+                WARNING,
+                "%s",
+                f"the registry has no schema with the id {id}, which the {part} of {record.topic}-"
+                f"{record.partition}@{record.offset} names{caveat}. Such {part}s are written undecoded; to "
+                "decode them, reset the sink's offsets when the registry has the schema",
+            )

@@ -306,3 +306,11 @@ def test_object_with_a_bare_nan_keeps_its_fields(cluster, url: str) -> None:
     rows = run(url, "SELECT a, v FROM t ORDER BY _offset")
     assert [(a, str(float(v))) for a, v in rows] == [('a "NaN', number) for number in numbers]
     assert isinstance(rows[0][1], float if dialect_of(url) == "postgresql" else str)
+
+
+def test_sqlite_url_without_a_file_is_reported(caplog):
+    with pytest.raises(ConfigError, match="names no file"):
+        connectors.sql("sqlite:///")
+    for url in ("sqlite://", "sqlite:///:memory:"):
+        connectors.sql(url)
+        assert f"{url} is an in-memory database" in caplog.text

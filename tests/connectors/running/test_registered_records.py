@@ -129,4 +129,5 @@ def test_unknown_schema_id_is_reported_once(cluster, tmp_path, caplog) -> None:
     )
     send(cluster, "t", (key, known), *[(key, b"\0\0\0\0\x63\2")] * 2)
     copy(cluster, connectors.file(tmp_path / "a.jsonl"))
-    assert caplog.text.count("has no schema") == caplog.text.count("the id 99") == 1
+    assert caplog.text.count("has no schema") == 2
+    assert caplog.text.count("unless it is a 64-bit integer") == caplog.text.count("the id 99") == 1
