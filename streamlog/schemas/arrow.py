@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from streamlog.schemas import frames
-from streamlog.schemas.decoding import Group, may_be_registered
+from streamlog.schemas.decoding import Group, Writer, may_be_registered
+from streamlog.schemas.key_subjects import KeySubjects
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema, latest_keys
 from streamlog.values.keys import written_key
@@ -38,8 +39,8 @@ _ALIASES: Final = {
     "date": "date32", "time": "time64[us]", "local": "timestamp[us]",
 }  # fmt: skip
 _DIGITS_MAX: Final = 76
-_ANY_DECIMAL: Final = (_DIGITS_MAX, 38)
-"""The precision and scale of decimals whose schema does not limit them."""
+_ANY_SCALE: Final = 38
+"""The scale of decimals whose schema does not limit them."""
 
 
 class RegisteredColumns:
@@ -48,7 +49,8 @@ class RegisteredColumns:
     def __init__(self, arrow: Any, cluster: Cluster, topic: str) -> None:
         self._arrow, self._registry, self._topic = arrow, registry_of(cluster), topic
         self._shape: TypeShape | None = None
-        self._key_shape: TypeShape | None = None
+        self._key_subjects = KeySubjects(self._registry, topic)
+        self._key_conversions: dict[tuple[int, tuple[int, ...]], tuple[TypeShape, Convert | None]] = {}
         self._seen: dict[bool, list[Group]] = {False: [], True: []}
         """The writers of the values and, under True, of the keys."""
 
@@ -68,18 +70,25 @@ class RegisteredColumns:
         keys, encode = list(part.keys or ()), _identity if is_identity else to_json
         if may_be_registered(keys, part.headers, is_key=True):
             for writer, rows, values in self._registry.decoder.column(keys, part.headers, is_key=True).groups:
-                if self._key_shape is None:
-                    self._key_shape = TopicSchema(self._registry, self._topic, self._seen[True], True).shape
+                shape, convert = self._key_conversion(writer)
                 if is_identity and writer.schema.type == "JSON" and writer.codec.shape.contains("timestamp"):
                     values = [with_times(value, writer.codec.shape, time_in_style) for value in values]
-                if writer.codec.shape != self._key_shape:
-                    values = _applied(
-                        latest_keys(self._registry, writer, self._topic, self._key_shape), values
-                    )
-                is_uuid = self._key_shape.kind == "uuid"  # an older version has it as a string
+                values = _applied(convert, values)
+                is_uuid = shape.kind == "uuid"  # an older version has it as a string
                 for row, value in zip(rows, values, strict=True):
                     keys[row] = value.encode() if isinstance(value, str) and not is_uuid else encode(value)
         return keys
+
+    def _key_conversion(self, writer: Writer) -> tuple[TypeShape, Convert | None]:
+        """Return the shape as which a writer's keys are read, and the function that converts them."""
+        if (known := (writer.schema.id, writer.indexes)) not in self._key_conversions:
+            latest = self._key_subjects.latest(writer)
+            shape = TopicSchema(self._registry, self._topic, self._seen[True], True, latest).shape
+            convert = latest_keys(
+                self._registry, writer, self._topic, shape, latest.subject if latest else None
+            )
+            self._key_conversions[known] = shape, convert
+        return self._key_conversions[known]
 
     def identities(self, part: Columns) -> list[bytes | None]:
         """Return bytes that are the same for equal keys, whichever schemas they were written with."""
@@ -155,13 +164,19 @@ class RegisteredColumns:
             element = self._type(shape.element)
             return arrow.list_(element) if shape.kind == "array" else arrow.map_(arrow.string(), element)
         if shape.kind == "decimal":
-            digits = (
-                (shape.precision, shape.scale) if 0 < (shape.precision or 0) <= _DIGITS_MAX else _ANY_DECIMAL
-            )
-            return (arrow.decimal128 if (digits[0] or 0) <= 38 else arrow.decimal256)(*digits)
+            precision, scale = _decimal_digits(shape)
+            return (arrow.decimal128 if precision <= 38 else arrow.decimal256)(precision, scale)
         if shape.kind == "timestamp":
             return arrow.timestamp("us", "UTC")
         return arrow.type_for_alias(_ALIASES.get(shape.kind, "string"))
+
+
+def _decimal_digits(shape: TypeShape) -> tuple[int, int]:
+    """Return a precision and scale within Arrow's limit. Excess digits come first from a scale above 38."""
+    if not shape.precision:
+        return _DIGITS_MAX, _ANY_SCALE
+    scale, excess = shape.scale or 0, max(shape.precision - _DIGITS_MAX, 0)
+    return shape.precision - excess, max(scale - excess, min(scale, _ANY_SCALE))
 
 
 def _identity(key: Any) -> bytes:

@@ -15,9 +15,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from streamlog.client.schema_registry import RegisteredSchema
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
+from streamlog.schemas.key_subjects import warn_of_unrelated_keys
 from streamlog.schemas.registry import Registry
 from streamlog.values.shapes import (
     Convert,
@@ -43,11 +45,17 @@ class TopicSchema:
     """
 
     def __init__(
-        self, registry: Registry, topic: str, seen: Sequence[Group] = (), is_key: bool = False
+        self,
+        registry: Registry,
+        topic: str,
+        seen: Sequence[Group] = (),
+        is_key: bool = False,
+        latest: RegisteredSchema | None = None,
     ) -> None:
-        """Look up the subject. `seen` holds some of the topic's decoded data."""
-        self._registry, self._subject = registry, f"{topic}-{'key' if is_key else 'value'}"
-        self._latest = registry.latest(self._subject)
+        """Look up the subject, unless its `latest` version is given. `seen` holds some of the decoded data."""
+        self._registry = registry
+        self._subject = (latest.subject if latest else None) or f"{topic}-{'key' if is_key else 'value'}"
+        self._latest = latest or registry.latest(self._subject)
         self._seen = sorted((group.writer for group in seen), key=lambda writer: -writer.schema.id)
         newest = self._latest or next((writer.schema for writer in self._seen), None)
         self.type = None if newest is None else newest.type
@@ -57,6 +65,11 @@ class TopicSchema:
             if writer.indexes:
                 messages[codec.descriptor.full_name] += len(rows)
         self._messages: list[str | None] = [name for name, _ in messages.most_common()] or [None]
+
+    def check_keys(self, topic: str, groups: Sequence[Group]) -> None:
+        """Warn if keys have several schemas, and no subject that relates them."""
+        for group in () if self._latest else groups:
+            warn_of_unrelated_keys(self._registry, topic, group.writer, None)
 
     def _shape_of(self, schema: Any) -> TypeShape | None:
         if schema.type != "PROTOBUF":
@@ -134,14 +147,14 @@ def latest_version(registry: Registry, subject: str) -> int:
 
 
 def key_shapes(
-    registry: Registry, writer: Writer, topic: str, first_version: int = 0
+    registry: Registry, writer: Writer, topic: str, first_version: int = 0, subject: str | None = None
 ) -> tuple[TypeShape, list[TypeShape]]:
     """Return the shape of a writer's keys, and the shapes of their versions, oldest first and including that one.
 
     All versions share one default for a field. Otherwise different keys could be equal in a version without it.
     """
     codec: Any = writer.codec
-    subject, message = f"{topic}-key", codec.descriptor.full_name if writer.indexes else None
+    subject, message = subject or f"{topic}-key", codec.descriptor.full_name if writer.indexes else None
     history: list[tuple[int, TypeShape]] = []
     with suppress(SchemaNotFoundError):
         for version in registry.versions(subject, deleted=True):
@@ -153,6 +166,7 @@ def key_shapes(
                     shape == old and (at >= first_version or version < first_version) for at, old in history
                 ):
                     history.append((version, shape))
+    warn_of_unrelated_keys(registry, topic, writer, subject if history else None)
     written = [shape for _, shape in history]
     own = without_deferred(codec.shape)  # their conversion is not reversible, which respelling requires
     written += [own] * (own not in written)
@@ -163,9 +177,11 @@ def key_shapes(
     return own, shapes if own in shapes else [*shapes, own]
 
 
-def latest_keys(registry: Registry, writer: Writer, topic: str, latest: TypeShape) -> Convert | None:
+def latest_keys(
+    registry: Registry, writer: Writer, topic: str, latest: TypeShape, subject: str | None
+) -> Convert | None:
     """Return the function that converts a writer's keys to `latest`, or else the newest version that holds them."""
-    own, shapes = key_shapes(registry, writer, topic)
+    own, shapes = key_shapes(registry, writer, topic, subject=subject)
     if latest in (own, writer.codec.shape):
         return None
     convert = conversion(own, latest)

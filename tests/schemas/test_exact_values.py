@@ -98,3 +98,13 @@ def test_data_frame_keeps_large_integers_next_to_null(cluster):
     pytest.importorskip("pandas")
     write(cluster, "json", {"id": 2**63 - 1}, {"id": None})
     assert cluster.sql('SELECT id FROM "in"').df()["id"].dropna().tolist() == [2**63 - 1]
+
+
+@pytest.mark.parametrize(
+    ("precision", "scale", "number"),
+    [(78, 0, 2**128), (78, 18, 10**57), (80, 60, "1e-56"), (100, 50, 10**25)],
+)
+def test_arrow_holds_decimals_of_a_precision_above_its_limit(cluster, precision, scale, number):
+    pytest.importorskip("pyarrow")
+    write(cluster, serde.avro(record(field("d", decimal(precision, scale)))), {"d": Decimal(number)})
+    assert cluster.topic("in").to_arrow()["d"].to_pylist() == [Decimal(number)]

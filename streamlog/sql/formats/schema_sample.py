@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from streamlog.schemas.decoding import Group, Writer, may_be_registered
+from streamlog.schemas.key_subjects import KeySubjects
 from streamlog.schemas.registry import registry_of
 from streamlog.schemas.tables import TopicSchema, key_shapes, latest_keys, latest_version
 from streamlog.sql.formats.schema_values import SchemaValues, columns_of, decoded_or_text
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.shapes import Convert, TypeShape, may_be_versions
+from streamlog.values.shapes import Convert, may_be_versions
 from streamlog.values.spellings import first_held, respelling
 
 if TYPE_CHECKING:
@@ -29,6 +30,7 @@ class SchemaSample:
         """The version of the value's schema that names the columns. A stored query keeps it."""
         self._groups: list[Group] = []
         self._respellings: dict[tuple[int, tuple[int, ...], bool], Convert | None] = {}
+        self._key_subjects = KeySubjects(self._registry, topic)
         self._has_values = False
         self.has_keys = False
         """Whether any key is registered data."""
@@ -82,17 +84,18 @@ class SchemaSample:
 
     def _respelling(self, writer: Writer, is_stored: bool) -> Convert | None:
         """Return the function that converts a key to the first version that holds it exactly."""
-        if not is_stored and self._key_shape and may_be_versions(writer.codec.shape, self._key_shape):
-            return latest_keys(self._registry, writer, self._topic, self._key_shape)
-        if self.key_version is None:
+        registry, topic = self._registry, self._topic
+        # The state of a stored query depends on `key_version`, which is a version of TOPIC-key.
+        latest = None if is_stored else self._key_subjects.latest(writer)
+        subject, version = (latest.subject, latest.version) if latest else (None, self.key_version)
+        if latest and latest.type == "AVRO":
+            newest = TopicSchema(registry, topic, is_key=True, latest=latest).shape
+            if may_be_versions(writer.codec.shape, newest):
+                return latest_keys(registry, writer, topic, newest, subject)
+        if version is None:
             return None
-        own, shapes = key_shapes(self._registry, writer, self._topic, self.key_version)
+        own, shapes = key_shapes(registry, writer, topic, version, subject)
         if not is_stored and shapes[0] != own:
-            shapes[1:] = reversed(key_shapes(self._registry, writer, self._topic)[1])
+            shapes[1:] = reversed(key_shapes(registry, writer, topic, subject=subject)[1])
         respellings = [respelling(own, shape) for shape in shapes]
         return respellings[0] if len(shapes) == 1 else partial(first_held, respellings)
-
-    @cached_property
-    def _key_shape(self) -> TypeShape | None:
-        schema = TopicSchema(self._registry, self._topic, is_key=True)
-        return schema.shape if schema.type == "AVRO" else None

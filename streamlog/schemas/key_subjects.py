@@ -1,0 +1,71 @@
+"""Find the subject that has the versions of a topic's keys, and warn if there is none."""
+
+from __future__ import annotations
+
+from functools import cached_property, partial
+from typing import TYPE_CHECKING
+
+from streamlog.runtime import WARNING, Logger
+from streamlog.schemas.registry import Registry, if_available
+from streamlog.values.shapes import may_be_versions
+
+if TYPE_CHECKING:
+    from streamlog.client.schema_registry import RegisteredSchema
+    from streamlog.schemas.decoding import Writer
+
+
+class KeySubjects:
+    """The subjects of one topic's keys. Each is read once, so that all keys get the same latest version."""
+
+    def __init__(self, registry: Registry, topic: str) -> None:
+        self._registry, self._topic = registry, topic
+        self._histories: dict[str, list[RegisteredSchema]] = {}
+
+    @cached_property
+    def _live(self) -> RegisteredSchema | None:
+        return self._registry.latest(f"{self._topic}-key")
+
+    def latest(self, writer: Writer) -> RegisteredSchema | None:
+        """Return the latest version of `TOPIC-key`, or else of a subject that has the writer's schema.
+
+        That is `TOPIC-key` after a soft deletion, or a subject of a record name strategy.
+        """
+        if self._live:
+            return self._live
+        for subject in (f"{self._topic}-key", *self._record_subjects(writer)):
+            if subject not in self._histories:
+                self._histories[subject] = if_available(partial(self._history, subject))
+            if any(schema.id == writer.schema.id for schema in self._histories[subject]):
+                return self._histories[subject][-1]
+        return None
+
+    def _record_subjects(self, writer: Writer) -> list[str]:
+        if writer.codec.shape.kind != "record":
+            return []
+        subjects = if_available(partial(self._registry.subjects_of, writer.schema.id))
+        return sorted(
+            (subject for subject in subjects if not subject.endswith(("-key", "-value"))),
+            key=lambda subject: (not subject.startswith(f"{self._topic}-"), len(subject), subject),
+        )
+
+    def _history(self, subject: str) -> list[RegisteredSchema]:
+        """Return a subject's versions, including deleted ones. The latest that is not deleted comes last."""
+        registry = self._registry
+        found = [registry.get(subject, one, deleted=True) for one in registry.versions(subject, deleted=True)]
+        return [*found, live] if (live := registry.latest(subject)) else found
+
+
+def warn_of_unrelated_keys(registry: Registry, topic: str, writer: Writer, subject: str | None) -> None:
+    """Note the subject through which a writer's keys are converted. Warn if similar keys do not share it."""
+    seen, shape = registry.key_writers.setdefault(topic, {}), writer.codec.shape
+    if (entry := (subject, writer.schema.id, writer.indexes)) in seen:
+        return
+    seen[entry] = shape
+    for (other_subject, id, _), other in list(seen.items()):
+        if (not subject or subject != other_subject) and shape != other and may_be_versions(shape, other):
+            message = (
+                "the keys of %r have the schemas %d and %d, so equal keys can be different keys; if these are "
+                "versions of one schema, register them under %s-key"
+            )
+            Logger("streamlog.schemas").log(WARNING, message, topic, id, writer.schema.id, topic)
+            return
