@@ -112,8 +112,8 @@ class Adoption:
         if self._serde.subject:
             return self._serde.subject != self._subject
         own, other = (
-            {subject for subject in self._subjects(one) if not subject.endswith(("-key", "-value"))}
-            for one in (schema, latest)
+            {subject for subject in self._subjects(compared) if not subject.endswith(("-key", "-value"))}
+            for compared in (schema, latest)
         )
         return bool(own and other) and own.isdisjoint(other)
 
@@ -144,4 +144,8 @@ class Adoption:
 
 def _content(schema: RegisteredSchema) -> object:
     """Return what identifies a schema among the versions of a subject, and is the same in every context."""
-    return schema.type, schema.schema, tuple((one.name, one.version) for one in schema.references)
+    return (
+        schema.type,
+        schema.schema,
+        tuple((reference.name, reference.version) for reference in schema.references),
+    )

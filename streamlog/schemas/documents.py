@@ -69,7 +69,10 @@ class SchemaDocument(msgspec.Struct, rename="camel"):
             self.guid or None,
             self.schema_type or "AVRO",
             self.schema,
-            tuple(SchemaReference(one.name, one.subject, one.version) for one in self.references or ()),
+            tuple(
+                SchemaReference(reference.name, reference.subject, reference.version)
+                for reference in self.references or ()
+            ),
             subject,
             version,
             subject is not None and bool(self.deleted),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from streamlog.errors.schemas import SchemaRegistryError, is_denied
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import Registry, if_available
 from streamlog.values.shapes import may_be_versions
@@ -51,8 +52,25 @@ class KeySubjects:
     def _history(self, subject: str) -> list[RegisteredSchema]:
         """Return a subject's versions, including deleted ones. The latest that is not deleted comes last."""
         registry = self._registry
-        found = [registry.get(subject, one, deleted=True) for one in registry.versions(subject, deleted=True)]
+        found = [
+            registry.get(subject, version, deleted=True)
+            for version in registry.versions(subject, deleted=True)
+        ]
         return [*found, live] if (live := registry.latest(subject)) else found
+
+
+def readable_versions(registry: Registry, subject: str) -> list[int]:
+    """Return all versions of a key subject. Warn and return none if the user may read schemas only by id."""
+    try:
+        return registry.versions(subject, deleted=True)
+    except SchemaRegistryError as error:
+        if not is_denied(error) or str(error.error_code).startswith("401"):  # a token may have expired
+            raise
+        if subject not in registry.denied_subjects:
+            registry.denied_subjects.add(subject)
+            message = "equal keys of different versions of %s are treated as different keys: %s"
+            Logger("streamlog.schemas").log(WARNING, message, subject, error)
+        return []
 
 
 def warn_of_unrelated_keys(registry: Registry, topic: str, writer: Writer, subject: str | None) -> None:

@@ -33,6 +33,8 @@ class Registry(SchemaRegistry):
         self.decoder = Decoder(self.find, self._parse)
         self.key_writers: dict[str, dict[tuple[str | None, int, tuple[int, ...]], TypeShape]] = {}
         """The key shapes that have been read from each topic, by subject, id and message indexes."""
+        self.denied_subjects: set[str] = set()
+        """The key subjects that have been reported as unreadable."""
 
     @property
     def may_have_schemas(self) -> bool:

@@ -214,8 +214,10 @@ class RemoteRegistry(Registry):
             return schema.references
         # A reference without a context is in that of the schema that has it.
         return tuple(
-            one if one.subject.startswith(":.") else one._replace(subject=f":{schema.context}:{one.subject}")
-            for one in schema.references
+            reference
+            if reference.subject.startswith(":.")
+            else reference._replace(subject=f":{schema.context}:{reference.subject}")
+            for reference in schema.references
         )
 
     def dependencies(self, references: tuple[SchemaReference, ...]) -> Dependencies:
@@ -333,7 +335,8 @@ class RemoteRegistry(Registry):
         verdict = self._verdict(subject, candidate, LATEST)
         if verdict and self.compatibility(subject).endswith("_TRANSITIVE"):
             earlier = (
-                self._verdict(subject, candidate, one) for one in reversed(self.versions(subject)[:-1])
+                self._verdict(subject, candidate, earlier)
+                for earlier in reversed(self.versions(subject)[:-1])
             )
             return next((other for other in earlier if not other), verdict)
         return verdict

@@ -19,7 +19,7 @@ from streamlog.client.schema_registry import RegisteredSchema
 from streamlog.errors.schemas import SchemaNotFoundError
 from streamlog.record import TopicPartition
 from streamlog.schemas.decoding import Group, Writer
-from streamlog.schemas.key_subjects import warn_of_unrelated_keys
+from streamlog.schemas.key_subjects import readable_versions, warn_of_unrelated_keys
 from streamlog.schemas.registry import Registry
 from streamlog.values.shapes import (
     Convert,
@@ -157,7 +157,7 @@ def key_shapes(
     subject, message = subject or f"{topic}-key", codec.descriptor.full_name if writer.indexes else None
     history: list[tuple[int, TypeShape]] = []
     with suppress(SchemaNotFoundError):
-        for version in registry.versions(subject, deleted=True):
+        for version in readable_versions(registry, subject):
             with suppress(SchemaNotFoundError):
                 schema = registry.get(subject, version, deleted=True)
                 shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape

@@ -83,3 +83,14 @@ def test_denied_registration_names_the_subject_and_the_option(mock, remote):
         errors.SchemaRegistryUnavailableError, match=r"permissions.*t-key.*auto_register=False"
     ):
         write_keys(remote, None)
+
+
+def test_sink_may_lack_permission_for_subjects_but_not_valid_credentials(mock, remote, tmp_path, caplog):
+    write_keys(remote, "t-key")
+    mock.overrides[".* /subjects/.*"] = 401, {}
+    with pytest.raises(errors.ConnectorError, match="401"):
+        run_sink(remote, tmp_path)
+    mock.overrides[".* /subjects/.*"] = 403, {}
+    run_sink(remote, tmp_path)
+    assert len((tmp_path / "t.jsonl").read_text().splitlines()) == 4
+    assert caplog.text.count("versions of t-key are treated as different keys") == 1
