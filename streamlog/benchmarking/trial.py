@@ -19,6 +19,7 @@ from streamlog.benchmarking.threads import Background
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import BenchmarkError
 from streamlog.errors.redacting import describe_error
+from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
@@ -116,7 +117,12 @@ class Trials:
                 self._setup(cluster)
             except Exception as error:
                 raise BenchmarkError(f"setup failed: {describe_error(error)}") from error
-        topic = cluster.create_topic(pipeline.topic, self._settings.partitions, exist_ok=True)
+        topic = cluster.create_topic(pipeline.topic, exist_ok=True)
+        if len(topic) != self._settings.partitions:
+            raise BenchmarkError(
+                f"setup created the topic {topic.name!r} with {plural(len(topic), 'partition')}, but the "
+                f"benchmark has partitions={self._settings.partitions}; pass partitions={len(topic)}"
+            )
         if any(partition.high_watermark for partition in topic):
             raise BenchmarkError(
                 f"setup must leave the topic {topic.name!r} empty; use warmup to build state"

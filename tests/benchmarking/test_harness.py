@@ -145,6 +145,13 @@ def test_values_are_not_encoded_with_a_guessed_schema():
         measure(app, lambda number: {"n": number})
 
 
+def test_input_with_another_partition_count_names_the_setting():
+    run = partial(received, str, setup=lambda cluster: cluster.create_topic("input", partitions=4))
+    with pytest.raises(BenchmarkError, match="pass partitions=4"):
+        run()
+    assert {record.partition for record in run(partitions=4)[0]} == {0, 1, 2, 3}
+
+
 def test_failures_are_raised():
     app = Streams(":memory:", "app")
     app.stream("in", value="json").map(lambda number: 1 / (number - 7)).to("out")
