@@ -151,6 +151,7 @@ def join_global(
                 check.check()
             others = entries.values_of(keys)
             if needs_table and has_none(others):
+                task.faults.drop(keys.count(None))
                 rows = rows.where([other is not None for other in others])
                 others = [other for other in others if other is not None]
             return joiner.applied(task, rows, others, node, owns_rows=True)

@@ -171,6 +171,7 @@ def join_table(
             if condition is not None:
                 others = _satisfying(task, condition, rows, others, node)
             if needs_table and has_none(others):
+                task.faults.drop(rows.keys.count(None))
                 matched = [other is not None for other in others]
                 rows, others = rows.where(matched), [other for other in others if other is not None]
             return joiner.applied(task, task.owned(node, rows), others, node, owns_rows=True)
