@@ -222,22 +222,23 @@ def streamlog_aio_topic(streamlog_aio_cluster: aio.Cluster, streamlog_topic: Top
 
 @pytest.fixture
 def streamlog_benchmark(request: pytest.FixtureRequest) -> Callable[..., BenchmarkResult]:
-    """Return `streamlog.testing.benchmark_pipeline` for one call, which fails if a fixed rate is not sustained.
+    """Return `streamlog.testing.benchmark_pipeline`, which here fails the test if a fixed rate is not sustained.
 
-    If pytest-benchmark is installed, it shows, saves and compares the repeats.
+    If pytest-benchmark is installed, it shows, saves and compares the repeats. Further calls in one test
+    are named `test_name#2` and so on.
     """
-    from streamlog.testing.benchmarks import benchmark_pipeline, store_rounds
+    from streamlog.testing.benchmarks import benchmark_pipeline, fixtures_for_calls, store_rounds
 
     has_plugin = hasattr(request.config.option, "benchmark_compare")
-    rounds = request.getfixturevalue("benchmark") if has_plugin else None
+    fixtures = fixtures_for_calls(request.getfixturevalue("benchmark")) if has_plugin else None
 
     def run(*arguments: Any, **options: Any) -> BenchmarkResult:
         result = benchmark_pipeline(*arguments, **options)
         if result.settings.rate is not None and (result.overloaded or result.p99_ms is None):
             pytest.fail(str(result), pytrace=False)
         request.node.add_report_section("call", BENCHMARK, str(result))
-        if rounds is not None:
-            store_rounds(rounds, result)
+        if fixtures is not None:
+            store_rounds(next(fixtures), result)
         return result
 
     return run

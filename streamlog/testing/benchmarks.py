@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from copy import copy
+from itertools import count
 from typing import Any
 
 import msgspec
@@ -9,6 +12,17 @@ import msgspec
 from streamlog.benchmarking.harness import benchmark_pipeline as benchmark_pipeline
 from streamlog.benchmarking.results import BenchmarkResult as BenchmarkResult
 from streamlog.benchmarking.results import samples
+
+
+def fixtures_for_calls(fixture: Any) -> Iterator[Any]:
+    """Yield pytest-benchmark's fixture and then numbered copies of it, because each accepts only one result."""
+    unused = copy(fixture)
+    yield fixture
+    for number in count(2):
+        numbered = copy(unused)
+        numbered.name, numbered.fullname = f"{unused.name}#{number}", f"{unused.fullname}#{number}"
+        numbered.extra_info = dict(fixture.extra_info)
+        yield numbered
 
 
 def store_rounds(fixture: Any, result: BenchmarkResult) -> None:

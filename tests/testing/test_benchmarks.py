@@ -12,6 +12,7 @@ import pytest
 TEST = """
 def test_speed(streamlog_benchmark):
     streamlog_benchmark(id, str, backlog=10, repeats=3)
+    streamlog_benchmark(id, str, backlog=20, repeats=3)
 
 def test_other():
     pass
@@ -33,9 +34,11 @@ def run(tmp_path):
 def test_repeats_become_the_rounds_of_pytest_benchmark(run, tmp_path):
     printed = run("-p", "pytest_benchmark.plugin", "--benchmark-only", "--benchmark-json=saved.json")
     assert "1 passed, 1 skipped" in printed
-    (saved,) = json.loads((tmp_path / "saved.json").read_text())["benchmarks"]
-    seconds = sorted(1 / trial["achieved_rate"] for trial in saved["extra_info"]["streamlog"]["trials"])
-    assert [saved["stats"][name] for name in ("min", "median", "max")] == seconds
+    calls = json.loads((tmp_path / "saved.json").read_text())["benchmarks"]
+    assert [saved["name"] for saved in calls] == ["test_speed", "test_speed#2"]
+    for saved in calls:
+        seconds = sorted(1 / trial["achieved_rate"] for trial in saved["extra_info"]["streamlog"]["trials"])
+        assert [saved["stats"][name] for name in ("min", "median", "max")] == seconds
 
 
 @pytest.mark.long
