@@ -124,7 +124,10 @@ class Applications(Pipeline):
                 )
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        self._programs = [program.copy_for(cluster, str(directory / "state")) for program in self._originals]
+        self._programs = [
+            stack.enter_context(program.substituted(cluster, str(directory / "state")))
+            for program in self._originals
+        ]
         counts = {name: count for program in self._programs for name, count in program.outputs.items()}
         for name in (name for program in self._programs for name in input_topics(program)):
             if name not in cluster.topics:

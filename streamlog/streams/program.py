@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import contextmanager
 from copy import copy
 from typing import TYPE_CHECKING
 
@@ -37,7 +38,7 @@ from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
@@ -130,6 +131,8 @@ class Program:
         """Whether a run has begun or may be about to. A store that has no changelog yet is empty then."""
         self.failure: BaseException | None = None
         """The exception that ended the most recent run, if that ran in the background."""
+        self.substitute: Program | None = None
+        """The copy that is running in this program's place; see `substituted`."""
         self._nonce = f"{self.runtime.random.getrandbits(128):032x}"
 
     @property
@@ -245,16 +248,23 @@ class Program:
 
     # -- running ---------------------------------------------------------------------------------------------
 
-    def copy_for(self, cluster: Cluster, state_dir: str) -> Program:
-        """Return a program that runs the same steps on another cluster, without using this one's state.
+    @contextmanager
+    def substituted(self, cluster: Cluster, state_dir: str) -> Iterator[Program]:
+        """Yield a program that runs the same steps on another cluster, without using this one's state.
 
-        The two share their topology, so only one may run at a time.
+        The two share their topology, so only one may run at a time. Steps may hold views of this program's
+        stores, so those read the copy's stores until the block ends.
         """
         other = copy(self)
         other._cluster, other.runtime = cluster, runtime_of(cluster)
         other.state_dir = None if self.state_dir is None else state_dir
         other.last_engine = other.profile = other.disks = other.retried_error = None
-        return other
+        other.is_started, other.failure = True, None
+        self.substitute = other
+        try:
+            yield other
+        finally:
+            self.substitute = None
 
     def open_engine(self) -> Engine:
         """Return the engine, first creating it on the application's own cluster if there is none."""

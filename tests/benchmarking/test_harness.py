@@ -152,6 +152,28 @@ def test_input_with_another_partition_count_names_the_setting():
     assert {record.partition for record in run(partitions=4)[0]} == {0, 1, 2, 3}
 
 
+@pytest.mark.parametrize(("kind", "store"), [("global_table", "memory"), ("table", "disk")])
+def test_steps_read_the_stores_of_their_trial(streamlog_cluster, kind, store):
+    versions, seen = iter(range(4)), set()
+
+    def setup(cluster):
+        for name in "in", "prices":
+            cluster.create_topic(name, partitions=2)
+        with cluster.producer() as producer:
+            producer.send("prices", b"%d" % next(versions), key=b"tea")
+
+    app = Streams(streamlog_cluster, "app", store=store)
+    getattr(app, kind)("prices", value="json")
+    prices = app.store("prices")
+    app.stream("in").peek(lambda _: seen.update([prices["tea"], app.store("prices")["tea"]])).to("out")
+    run = partial(measure, app, str, topic="in", setup=setup, backlog=10)
+    run()
+    setup(streamlog_cluster)
+    app.run(stop_at_end=True)
+    run(repeats=2)
+    assert seen == {0, 2, 3} and prices["tea"] == 1
+
+
 def test_failures_are_raised():
     app = Streams(":memory:", "app")
     app.stream("in", value="json").map(lambda number: 1 / (number - 7)).to("out")

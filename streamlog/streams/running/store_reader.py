@@ -60,6 +60,7 @@ class StoreReader:
         """The stores of the engine's tasks, if they cover all partitions."""
         self._latest = _NO_UPDATE
         self._replicas: Replicas | None = None
+        self._substitute: StoreReader | None = None
 
     def read(self, query: Callable[[list[Store]], T]) -> T:
         """Call `query` with one store for each partition, and return its result.
@@ -68,6 +69,8 @@ class StoreReader:
         the engine's tasks in the meantime, because their stores may have been cleared.
         """
         program = self._program
+        if (substitute := program.substitute) is not None:
+            return self._reader_of(substitute).read(query)
         if program.engine is not None and program.process_id != os.getpid():
             raise StoreForkedError(
                 f"application {program.name!r} was started before this process was forked, so its stores no "
@@ -94,6 +97,12 @@ class StoreReader:
             else:
                 if program.last_engine is engine and (engine is None or engine.readable is tasks):
                     return result
+
+    def _reader_of(self, substitute: Program) -> StoreReader:
+        reader = self._substitute
+        if reader is None or reader._program is not substitute:
+            reader = self._substitute = StoreReader(substitute, self._spec, self._is_global)
+        return reader
 
     def _stores(
         self, cluster: Cluster, tasks: Sequence[Task], is_owner: bool, started_us: int
