@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import Stage
+from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
 from streamlog.client.groups.handling import check_blocking
 from streamlog.errors import BenchmarkError, ConfigError
@@ -71,6 +72,10 @@ class Pipeline(ABC):
 
     def reports(self) -> list[Report]:
         """Return the reports of the last trial."""
+        return []
+
+    def setup_counts(self) -> list[SetupCounts]:
+        """Return the counts for each report, after the records from `setup` have been processed."""
         return []
 
 
@@ -151,6 +156,9 @@ class Applications(Pipeline):
     def reports(self) -> list[Report]:
         return [program.profile.report() for program in self._programs if program.profile]
 
+    def setup_counts(self) -> list[SetupCounts]:
+        return list(map(setup_counts_of, self._programs))
+
 
 def _stages_of(program: Program) -> Iterator[Stage]:
     outputs = {repr(topic): topic for topic in program.outputs}
@@ -200,6 +208,9 @@ class Handler(Pipeline):
 
     def reports(self) -> list[Report]:
         return [self._group.report()]
+
+    def setup_counts(self) -> list[SetupCounts]:
+        return [SetupCounts()]
 
 
 class Command(Pipeline):

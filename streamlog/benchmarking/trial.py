@@ -14,6 +14,7 @@ from streamlog.backends.local.opening import open_cluster
 from streamlog.benchmarking.driver import Driver, Load
 from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures
 from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver
+from streamlog.benchmarking.omissions import omission_notes
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.threads import Background
 from streamlog.client.cluster.internals import runtime_of
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from streamlog.benchmarking.inputs import Inputs
     from streamlog.benchmarking.settings import Settings
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.report import Report
 
 QUIET_SECONDS: Final = 0.25
 """The time for which a command is watched for further output after its last record."""
@@ -54,6 +54,7 @@ class Trials:
         warmup = self._settings.warmup
         with ExitStack() as stack:
             self._start(warmup + count, stack)
+            setup_counts = self._pipeline.setup_counts()
             if warmup:
                 self._feed(range(warmup), None)
             self._wait_until(self._pipeline.awaited)
@@ -71,7 +72,8 @@ class Trials:
         if not all(self._load.numbers):
             notes.append("some input partitions got no records, which idles workers and keeps windows open")
         reports = self._pipeline.reports()
-        notes += (note for report in reports for note in _omitted(report))
+        for report, counts in zip(reports, setup_counts, strict=True):
+            notes += omission_notes(report, counts)
         steps = tuple(step for report in reports for step in report.steps)
         return replace(trial, steps=steps, notes=(*trial.notes, *notes))
 
@@ -200,16 +202,3 @@ class Trials:
     def _written(self) -> int:
         cluster = self._cluster
         return sum(partition.high_watermark for name in cluster.topics for partition in cluster.topic(name))
-
-
-def _omitted(report: Report) -> Iterator[str]:
-    causes = {
-        "failed and were skipped": report.skipped,
-        "were late": report.late,
-        "had no key": report.dropped,
-    }
-    for cause, count in causes.items():
-        if count:
-            share = count / max(count, report.records)
-            amount = f"{share:.0%}" if share >= 0.01 else "under 1%"
-            yield f"{amount} of the records {cause}; they count as finished"

@@ -174,6 +174,21 @@ def test_steps_read_the_stores_of_their_trial(streamlog_cluster, kind, store):
     assert seen == {0, 2, 3} and prices["tea"] == 1
 
 
+@pytest.mark.parametrize("kind", ["table", "global_table"])
+def test_shares_exclude_the_records_from_setup(kind):
+    def setup(cluster):
+        with cluster.producer(transactional_id="setup") as producer, producer.transaction():
+            producer.send_many("users", [(b"%d" % number, b"1") for number in range(500)])
+            producer.send_many("users", [(None, b"1")] * 3)
+
+    app = Streams(":memory:", "app", on_error="skip")
+    values = app.stream("in", value="json").map(lambda number: 1 // (number % 4))
+    values.join(getattr(app, kind)("users")).to("out")
+    text = str(measure(app, int, topic="in", setup=setup, backlog=10))
+    assert "25% of the records failed" in text and "75% of the records had no key" in text
+    assert "from setup had no key (3 in all)" in text
+
+
 def test_failures_are_raised():
     app = Streams(":memory:", "app")
     app.stream("in", value="json").map(lambda number: 1 / (number - 7)).to("out")

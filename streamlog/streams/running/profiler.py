@@ -178,13 +178,11 @@ class Profile:
         """Record input records that were deleted before they were read."""
         self._recorder.add_missed(count)
 
-    def faults(self) -> list[int]:
-        """Return the numbers of skipped, late and dropped records in committed batches."""
+    def faults(self, with_uncommitted: bool = False) -> list[int]:
+        """Return the numbers of skipped, late and dropped records, by default in committed batches only."""
         with self._recorder.lock:
-            return [
-                fault - other
-                for fault, other in zip(self._committed_faults, self._abandoned_faults, strict=True)
-            ]
+            counts = self._fault_counts() if with_uncommitted else self._committed_faults
+            return [fault - other for fault, other in zip(counts, self._abandoned_faults, strict=True)]
 
     def report(self) -> Report:
         """Return the report as of the last commit."""

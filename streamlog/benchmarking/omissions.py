@@ -1,0 +1,50 @@
+"""Describe the records that a pipeline skipped or dropped, separately for `setup` and for the load."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from streamlog.client.cluster.topic import committed_reader
+from streamlog.streams.running.main_loop import topics_read
+
+if TYPE_CHECKING:
+    from streamlog.client.report import Report
+    from streamlog.streams.program import Program
+
+_CAUSES: Final = ("failed and were skipped", "were late", "had no key")
+
+
+class SetupCounts(msgspec.Struct, frozen=True):
+    """The part of a report that precedes the load: all records, and the skipped, late and dropped ones."""
+
+    records: int = 0
+    faults: Sequence[int] = (0, 0, 0)
+
+
+def setup_counts_of(program: Program) -> SetupCounts:
+    """Return the counts of an application that has committed all of its input.
+
+    Its report cannot be used, because that is updated only after the commit has become visible.
+    """
+    assert program.profile is not None
+    records = 0
+    for topic in map(program.cluster.topic, set(topics_read(program))):
+        with committed_reader(topic) as reader:
+            reader.assign([partition.topic_partition for partition in topic])
+            records += sum(1 for _ in reader)
+    return SetupCounts(records, program.profile.faults(with_uncommitted=True))
+
+
+def omission_notes(report: Report, setup: SetupCounts) -> Iterator[str]:
+    """Yield a note for each reason why records were omitted."""
+    totals = report.skipped, report.late, report.dropped
+    for cause, total, earlier in zip(_CAUSES, totals, setup.faults, strict=True):
+        if (count := (total or 0) - earlier) > 0:
+            share = count / max(count, report.records - setup.records)
+            amount = f"{share:.0%}" if share >= 0.01 else "under 1%"
+            yield f"{amount} of the records {cause}; they count as finished"
+        if earlier:
+            yield f"records from setup {cause} ({earlier:,} in all)"
