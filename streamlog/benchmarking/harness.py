@@ -53,7 +53,8 @@ def benchmark_pipeline(
             client program as a list. A command gets the address in `$KAFKA_BOOTSTRAP_SERVERS`, and in place
             of `{bootstrap}` in its arguments.
         records: A function, a path, a `connectors.files(...)` source or a `Topic`. A function takes the
-            record's number, and returns a value, a `(key, value)` tuple or a `Record`. A path is read as CSV,
+            record's number, and returns a value, a `(key, value)` tuple or a `Record`. Keys and values other
+            than bytes are serialized in the formats that the pipeline declares. A path is read as CSV,
             JSON or lines, depending on its extension. Records get new timestamps and partitions.
         rate: Send this many records per second.
         backlog: Measure the throughput for this many waiting records.
@@ -96,7 +97,7 @@ def benchmark_pipeline(
     subject = pipeline_of(pipeline, topic, output, options)
     if output == subject.topic:
         raise ConfigError(f"output={output!r} is also the input topic; choose another", option="output")
-    with open_inputs(records, subject.encode) as inputs:
+    with open_inputs(records, subject.formats) as inputs:
         trials, capacities = _repeat(Trials(subject, inputs, settings, setup, timeout), settings, repeats)
     notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
     if os.getloadavg()[0] > 1.5 * (os.cpu_count() or 1):

@@ -17,14 +17,18 @@ from streamlog.backends.local.opening import open_cluster
 from streamlog.benchmarking.settings import RECORDS_MAX
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.topic import Topic, committed_reader
+from streamlog.client.serde import resolve_serializer
 from streamlog.connectors.files.file_source import FileSource, files
 from streamlog.connectors.worker import Worker
-from streamlog.errors import BenchmarkError, ConfigError
+from streamlog.errors import BenchmarkError, ConfigError, SerializationError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
 from streamlog.record import Record
+from streamlog.streams.rows.formats import Format, uses_registry, written
 from streamlog.values.keys import written_key
 
+Formats = dict[str, Format]
+"""The formats in which a pipeline reads the "key" and the "value" of its input, as far as they are known."""
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".json": "json", ".jsonl": "json", ".ndjson": "json"}
 
 
@@ -59,8 +63,8 @@ def file_source(path: str | os.PathLike[str], format: str | None = None, **optio
 
 
 @contextmanager
-def open_inputs(given: object, encode: Callable[[Any], bytes | None]) -> Iterator[Inputs]:
-    """Open the `records` argument of a benchmark. `encode` serializes the values of a function."""
+def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
+    """Open the `records` argument of a benchmark. `formats` applies to the records of a function."""
     if isinstance(given, (str, os.PathLike)):
         given = file_source(given)
     with ExitStack() as stack:
@@ -70,7 +74,7 @@ def open_inputs(given: object, encode: Callable[[Any], bytes | None]) -> Iterato
         elif isinstance(given, Topic):
             yield Inputs(_of_topic(given, stack), f"topic {given.name!r}")
         elif callable(given):
-            yield Inputs((_created(given, number, encode) for number in count()), "the function")
+            yield Inputs((_created(given, number, formats) for number in count()), "the function")
         else:
             allowed = "a function of the record's number, a path, connectors.files(...) or cluster.topic(...)"
             raise ConfigError(
@@ -78,20 +82,38 @@ def open_inputs(given: object, encode: Callable[[Any], bytes | None]) -> Iterato
             )
 
 
-def _created(function: Callable[[int], Any], number: int, encode: Callable[[Any], bytes | None]) -> Record:
+def _created(function: Callable[[int], Any], number: int, formats: Formats) -> Record:
     try:
         record = function(number)
         if not isinstance(record, Record):
             key, value = record if type(record) is tuple else (None, record)
             record = Record(key=key, value=value)
-        key, value = record.key, record.value
         return replace(
             record,
-            key=None if key is None else written_key(key),
-            value=value if value is None or isinstance(value, bytes) else encode(value),
+            key=_encoded(record.key, "key", formats.get("key")),
+            value=_encoded(record.value, "value", formats.get("value")),
         )
     except Exception as error:
         raise BenchmarkError(f"cannot create input record {number}: {describe_error(error)}") from error
+
+
+def _encoded(data: Any, part: str, format: Format | None) -> bytes | None:
+    """Serialize a key or a value as a producer would."""
+    if data is None or isinstance(data, bytes):
+        return data
+    plain = written_key if part == "key" else written
+    if format is None:
+        return plain(data)
+    if uses_registry(format):
+        raise ConfigError(
+            f"the input's {part} has a registered schema; return encoded bytes, or take a topic's records"
+        )
+    try:
+        return (resolve_serializer(format.codec, part) or plain)(data)
+    except SerializationError:
+        if not format.is_text:
+            raise
+        return plain(data)  # such as a number for "str", or a dict for a class
 
 
 def _of_topic(topic: Topic, stack: ExitStack) -> Iterator[Record]:

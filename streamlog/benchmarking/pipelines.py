@@ -19,12 +19,12 @@ from streamlog.client.groups.handling import check_blocking
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
-from streamlog.streams.rows.formats import uses_registry, written_format
 from streamlog.streams.rows.step_names import lambda_name
 from streamlog.streams.running.main_loop import already_running, topics_read
-from streamlog.streams.running.topics import input_formats, input_topics
+from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
 if TYPE_CHECKING:
+    from streamlog.benchmarking.inputs import Formats
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.report import Report
     from streamlog.streams.program import Program
@@ -41,7 +41,7 @@ class Pipeline(ABC):
 
     def __init__(self, name: str, topic: str, output: str | None) -> None:
         self.name, self.topic, self.output = name, topic, output
-        self._format = written_format()
+        self.formats: Formats = {}
         self.notes: list[str] = []
         self._threads: list[Background] = []
 
@@ -56,14 +56,6 @@ class Pipeline(ABC):
     @abstractmethod
     def stages(self) -> set[Stage]:
         """Return the stages that are known so far."""
-
-    def encode(self, value: Any) -> bytes | None:
-        """Serialize a value for the input topic."""
-        if uses_registry(self._format):
-            raise ConfigError(
-                "the input has a registered schema; return encoded bytes, or take a topic's records"
-            )
-        return self._format.encode_one(value)
 
     def check(self) -> None:
         """Raise an error if it has failed."""
@@ -122,7 +114,9 @@ class Applications(Pipeline):
         for program in programs:
             if program.engine is not None:
                 raise already_running(program)
-            self._format = input_formats(program).get(topic, self._format)
+            for part, formats in ("key", input_key_formats(program)), ("value", input_formats(program)):
+                if topic in formats:
+                    self.formats[part] = formats[topic]
             if any(node.holds_results or node.ticks for node in program.topology.nodes):
                 self.notes.append(
                     "the time for which windows, joins or timers hold results back is not included"

@@ -663,13 +663,15 @@ class Stream(SuggestsNames, Generic[K, V]):
         if others:
             raise unknown_argument(Stream.to, others)
         format = self.value_format if value is None else self.program.format(value, "value")
+        keys = self.program.format(key, "key") if uses_registry(key) else None
         if any(map(uses_registry, (format, key, self.key_format))):
             from streamlog.streams.steps.schema_sink import schema_sink
 
-            keys = self.program.format(key, "key") if uses_registry(key) else None
-            self.program.add(schema_sink(self.node, topic, format, value is not None, self.key_format, keys))
+            node = schema_sink(self.node, topic, format, value is not None, self.key_format, keys)
         else:
-            self.program.add(sink(self.node, topic, format, converts=value is not None))
+            node = sink(self.node, topic, format, converts=value is not None)
+        node.key_format = keys or self.key_format
+        self.program.add(node)
         if isinstance(topic, str):
             self.program.outputs.setdefault(topic, partitions)
 

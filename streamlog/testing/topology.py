@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
 
 from streamlog.backends.local.opening import open_cluster
+from streamlog.client.serde import resolve_serializer
 from streamlog.config.durations import duration_ms
+from streamlog.errors import SerializationError
 from streamlog.record import Record, TopicPartition
-from streamlog.streams.running.topics import input_formats
+from streamlog.streams.rows.formats import ComputedKeys, Format, uses_registry
+from streamlog.streams.running.topics import input_formats, input_key_formats
+from streamlog.streams.tasks.store import WINDOW_MARK
 from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
@@ -57,6 +61,9 @@ class TopologyDriver:
         self._now_ms = now_ms
         self._read: dict[TopicPartition, int] = {}
         self._formats = input_formats(app.program)
+        self._key_formats = input_key_formats(app.program)
+        self._plain_keys: dict[bytes, bytes] = {}
+        """The plain form of each key that `send` has serialized differently."""
         counts = dict(partitions or {})
         with ExitStack() as cleanup:
             self._cluster = cleanup.enter_context(open_cluster(":memory:", sync="off"))
@@ -98,8 +105,9 @@ class TopologyDriver:
             topic: The name of the topic.
             value: The value. It is serialized in the format that the application reads from this topic. Bytes
                 and `None` are written unchanged.
-            key: The key. Strings are encoded as UTF-8, bytes and `None` are written unchanged, and other
-                values are encoded as JSON.
+            key: The key. Bytes and `None` are written unchanged. If the application reads this topic's keys
+                as `"int64"` or `"msgpack"`, or with a custom `Serde`, a key that fits is serialized that way.
+                Otherwise strings are encoded as UTF-8, so they can hold JSON text, and other values as JSON.
             timestamp: The record's timestamp, in milliseconds. Defaults to the driver's current time.
             partition: The partition to write to. By default the producer chooses it.
             run: If false, do not process the record until `run` is called. Use this to give the application
@@ -109,13 +117,22 @@ class TopologyDriver:
         self._producer.send(
             topic,
             value if value is None or isinstance(value, bytes) else self._formats[topic].encode_one(value),
-            key=None if key is None else written_key(key),
+            key=None if key is None else self._encoded_key(topic, key),
             timestamp=self._now_ms if timestamp is None else timestamp,
             partition=partition,
             headers=headers,
         ).result()
         if run:
             self.run()
+
+    def _encoded_key(self, topic: str, key: Any) -> bytes:
+        format = self._key_formats.get(topic)
+        data = None if format is None else _serialized_key(format, key)
+        if data is None:
+            return written_key(key)
+        with suppress(TypeError):  # only its own serde can encode this key
+            self._plain_keys[data] = written_key(key)
+        return data
 
     def run(self) -> None:
         """Run the application until it has processed all available records."""
@@ -127,6 +144,7 @@ class TopologyDriver:
         """Return the keys and values written to a topic since the last call to `read` or `records`.
 
         Keys and values are decoded as JSON if possible, or else as UTF-8. Other data is returned as bytes.
+        A key that `send` has serialized in an input's format is converted back first.
 
         Args:
             topic: The name of the topic.
@@ -135,7 +153,23 @@ class TopologyDriver:
             A `(key, value)` tuple for each record, sorted by partition and offset. The list is empty if the
             topic does not exist.
         """
-        return [(decoded(record.key), decoded(record.value)) for record in self.records(topic)]
+        plain_keys = {} if self._has_plain_keys(topic) else self._plain_keys
+        return [
+            (decoded(_plain_key(record.key, plain_keys)), decoded(record.value))
+            for record in self.records(topic)
+        ]
+
+    def _has_plain_keys(self, topic: str) -> bool:
+        """Return whether a topic gets only plain keys. These can equal others: `b"7"` is 55 in MessagePack."""
+        program = self._app.program
+        sinks = [node for node in program.topology.nodes if node.kind == "to"]
+        if topic in program.outputs:
+            sinks = [node for node in sinks if node.detail == repr(topic)]
+        elif topic in self._formats:
+            return _is_plain(self._key_formats.get(topic))
+        else:
+            sinks = [node for node in sinks if node.detail not in map(repr, program.outputs)]
+        return bool(sinks) and all(_is_plain(node.key_format) for node in sinks)
 
     def records(self, topic: str) -> list[Record]:
         """Return the records written to a topic since the last call to `read` or `records`.
@@ -194,6 +228,40 @@ class TopologyDriver:
     def close(self) -> None:
         """Stop the application and close the driver's cluster."""
         self._cleanup.close()
+
+
+def _is_plain(format: Format | None) -> bool:
+    """Return whether the driver takes the keys of a format to be in plain form (see `values.keys`)."""
+    if format is None or isinstance(format, ComputedKeys) or uses_registry(format):
+        return True
+    return _is_plain(format.joined) if format.name == "bytes" else format.is_text
+
+
+def _serialized_key(format: Format, key: Any) -> bytes | None:
+    """Serialize a key as a producer would, or return None if its plain form is to be written."""
+    if isinstance(key, bytes) or _is_plain(format):
+        return None
+    if not format.is_binary:
+        with suppress(Exception):  # a custom serde may raise any error
+            read = format.decode_one(written_key(key))
+            is_serialized_text = isinstance(key, str) and (
+                not isinstance(read, str) or format.encode_one(read) == key.encode()
+            )
+            if read == key or is_serialized_text:
+                return None
+    serialize = resolve_serializer(format.codec, "key") or written_key
+    try:
+        return serialize(key)
+    except SerializationError:  # a test may send a faulty key on purpose
+        return None
+
+
+def _plain_key(key: bytes | None, plain_keys: Mapping[bytes, bytes]) -> bytes | None:
+    """Return the plain form of an output key, which may end with the times of a window."""
+    if key is None:
+        return None
+    start, mark, times = key.rpartition(WINDOW_MARK)
+    return plain_keys.get(key, plain_keys.get(start, start) + mark + times if mark else key)
 
 
 def decoded(data: bytes | None) -> Any:

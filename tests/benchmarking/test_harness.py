@@ -19,6 +19,7 @@ from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline, read_records
 
 measure = partial(benchmark_pipeline, warmup=2, repeats=1)
+ENCODED = [("msgpack", 7), ("int64", 12345678), ("json", "42"), ("json", "ann"), ("str", "ann")]
 CLIENT = """
 import os, sys, time
 from confluent_kafka import Consumer, Producer
@@ -188,6 +189,23 @@ def test_shares_exclude_the_records_from_setup(kind):
     text = str(measure(app, int, topic="in", setup=setup, backlog=10))
     assert "25% of the records failed" in text and "75% of the records had no key" in text
     assert "from setup had no key (3 in all)" in text
+
+
+@pytest.mark.parametrize(("format", "key"), ENCODED)
+def test_keys_are_encoded_in_the_declared_format(format, key):
+    seen, app = set(), Streams(":memory:", "app")
+    app.stream("in", key=format).peek(lambda key, _: seen.add(key), with_key=True).to("out")
+    app.stream("in").to("copy")
+    measure(app, lambda number: (key, number), backlog=10)
+    assert seen == {key}
+
+
+@pytest.mark.parametrize(("format", "cause"), [("int64", "expected int"), ("schema", "registered schema")])
+def test_key_that_cannot_be_encoded_is_an_error(format, cause):
+    app = Streams(":memory:", "app")
+    app.stream("in", key=format).to("out")
+    with pytest.raises(BenchmarkError, match=cause):
+        measure(app, lambda number: ("12345678", number))
 
 
 def test_failures_are_raised():

@@ -77,6 +77,8 @@ class Format:
     """Whether a step groups or joins by keys of this format."""
     merged: tuple[Format, ...] = ()
     """The key formats of the inputs, if these are the keys of a merged stream."""
+    joined: Format | None = None
+    """For keys without a declared format, the format of the keys that a join compares them with."""
     numbers: KeyNumbers | None = None
     """The check of the step that has computed the keys."""
     is_small = False
@@ -87,7 +89,7 @@ class Format:
     """The headers that may hold the id of a value's schema."""
 
     def __init__(self, name: str, codec: serde.Serde[Value]) -> None:
-        self.name = name
+        self.name, self.codec = name, codec
         self.base: Format = self
         """The format that the application gave, if this one reads computed keys in its place."""
         self.is_binary |= name in ("int64", "msgpack")
@@ -96,6 +98,11 @@ class Format:
 
     def __repr__(self) -> str:
         return f"<Format {self.name}>"
+
+    @property
+    def is_text(self) -> bool:
+        """Whether it is "str" or JSON, with or without a type."""
+        return self.name.partition("(")[0] in ("str", "json")
 
     @cached_property
     def exact(self) -> Format:

@@ -132,6 +132,8 @@ class Node:
         """For a source, the topic that it reads."""
         self.format = format
         """For a source, the format of the values."""
+        self.key_format: Format | None = None
+        """For a source or a sink, the format of the keys."""
         self.is_table = is_table
         self.ticks = ticks
         """Whether it runs even in batches that give it no rows."""

@@ -52,6 +52,16 @@ def input_formats(program: Program) -> dict[str, Format]:
     return formats | {table.topic: table.spec.format for table in program.global_tables}
 
 
+def input_key_formats(program: Program) -> dict[str, Format]:
+    """Return the format in which to write test keys to each input topic for which one is known."""
+    inputs = [(node.topic, node.key_format) for node in program.topology.nodes]
+    inputs += [(table.topic, table.spec.key_format) for table in program.global_tables]
+    implied = {topic: format.joined for topic, format in inputs if topic and format and format.joined}
+    return implied | {
+        topic: format for topic, format in inputs if topic and format and format.name != "bytes"
+    }
+
+
 def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
     """Return the partition count of each input, and of each repartition topic that has one already.
 

@@ -48,6 +48,7 @@ def source(
         shares=False,
         arguments=described(key=key_format, max_ahead_ms=max_ahead_ms),
     )
+    node.key_format = key_format
     if timestamp is not None or max_ahead_ms is not None:
         node.time_rule = TimeRule(format, timestamp, max_ahead_ms)
     return node

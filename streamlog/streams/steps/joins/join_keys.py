@@ -91,6 +91,9 @@ def merged_format(formats: list[Format]) -> Format:
 
 def in_format(side: Any, format: Format) -> Any:
     """Return a stream or table with its keys in another format. Keys that do not fit it are left as they are."""
+    for own, other in (side.key_format, format), (format, side.key_format):
+        if format.is_compared and own.name == "bytes" != other.name and _encoding(other) != "plain":
+            own.joined = other
     encodings = {_encoding(side.key_format), _encoding(format)}
     if None in encodings or len(encodings) == 1:
         return side
