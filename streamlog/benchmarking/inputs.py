@@ -104,7 +104,7 @@ def _encoded(data: Any, part: str, format: Format | None) -> bytes | None:
     plain = written_key if part == "key" else written
     if format is None:
         return plain(data)
-    if uses_registry(format):
+    if uses_registry(format) or uses_registry(format.codec):
         raise ConfigError(
             f"the input's {part} has a registered schema; return encoded bytes, or take a topic's records"
         )

@@ -16,9 +16,11 @@ from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
 from streamlog.client.groups.handling import check_blocking
+from streamlog.client.serde import SCHEMA, Serde
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
+from streamlog.streams.rows.formats import format_of
 from streamlog.streams.rows.step_names import lambda_name
 from streamlog.streams.running.main_loop import already_running, topics_read
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
@@ -180,6 +182,10 @@ class Handler(Pipeline):
         except ConfigError:
             message = f"the handler {self.name} is async; benchmark it as a step of a streams application"
             raise ConfigError(message, option="pipeline") from None
+        for part in "key", "value":
+            given = options.get(option := f"{part}_deserializer")
+            if isinstance(given, (str, Serde)):  # a function does not tell how to serialize
+                self.formats[part] = format_of(SCHEMA if given == "schema" else given, option, nonce="")
         self._handler = handler
         self._options: dict[str, Any] = {**options, "isolation_level": "read_committed", "stop_at_end": False}
 

@@ -13,7 +13,7 @@ from math import inf
 import pytest
 from msgspec.structs import replace
 
-from streamlog import Record, Streams, tumbling
+from streamlog import Record, Streams, serde, tumbling
 from streamlog.benchmarking import figures
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline, read_records
@@ -144,6 +144,8 @@ def test_values_are_not_encoded_with_a_guessed_schema():
     app.stream("in", value="schema").to("out")
     with pytest.raises(BenchmarkError, match="has a registered schema"):
         measure(app, lambda number: {"n": number})
+    with pytest.raises(BenchmarkError, match="has a registered schema"):
+        received(str, value_deserializer="schema")
 
 
 def test_input_with_another_partition_count_names_the_setting():
@@ -206,6 +208,12 @@ def test_key_that_cannot_be_encoded_is_an_error(format, cause):
     app.stream("in", key=format).to("out")
     with pytest.raises(BenchmarkError, match=cause):
         measure(app, lambda number: ("12345678", number))
+
+
+@pytest.mark.parametrize(("format", "data"), [*ENCODED, (serde.msgpack(list[int]), [1]), (bytes.decode, "a")])
+def test_records_are_encoded_for_the_deserializers_of_a_handler(format, data):
+    seen, _ = received(lambda _: (data, data), key_deserializer=format, value_deserializer=format)
+    assert [(record.key, record.value) for record in seen] == [(data, data)] * 12
 
 
 def test_failures_are_raised():
