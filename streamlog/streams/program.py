@@ -61,6 +61,8 @@ class Program:
 
     process_id = 0
     """The process that created `engine`."""
+    substitute: Program | None = None
+    """The copy that is running in this program's place; see `substituted`."""
 
     def __init__(
         self,
@@ -131,8 +133,6 @@ class Program:
         """Whether a run has begun or may be about to. A store that has no changelog yet is empty then."""
         self.failure: BaseException | None = None
         """The exception that ended the most recent run, if that ran in the background."""
-        self.substitute: Program | None = None
-        """The copy that is running in this program's place; see `substituted`."""
         self._nonce = f"{self.runtime.random.getrandbits(128):032x}"
 
     @property
