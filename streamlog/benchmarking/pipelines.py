@@ -13,17 +13,20 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import Stage
+from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
 from streamlog.client.groups.handling import check_blocking
+from streamlog.client.serde import SCHEMA, Serde
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
-from streamlog.streams.rows.formats import uses_registry, written_format
+from streamlog.streams.rows.formats import format_of
 from streamlog.streams.rows.step_names import lambda_name
 from streamlog.streams.running.main_loop import already_running, topics_read
-from streamlog.streams.running.topics import input_formats, input_topics
+from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
 if TYPE_CHECKING:
+    from streamlog.benchmarking.inputs import Formats
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.report import Report
     from streamlog.streams.program import Program
@@ -40,7 +43,7 @@ class Pipeline(ABC):
 
     def __init__(self, name: str, topic: str, output: str | None) -> None:
         self.name, self.topic, self.output = name, topic, output
-        self._format = written_format()
+        self.formats: Formats = {}
         self.notes: list[str] = []
         self._threads: list[Background] = []
 
@@ -56,14 +59,6 @@ class Pipeline(ABC):
     def stages(self) -> set[Stage]:
         """Return the stages that are known so far."""
 
-    def encode(self, value: Any) -> bytes | None:
-        """Serialize a value for the input topic."""
-        if uses_registry(self._format):
-            raise ConfigError(
-                "the input has a registered schema; return encoded bytes, or take a topic's records"
-            )
-        return self._format.encode_one(value)
-
     def check(self) -> None:
         """Raise an error if it has failed."""
         for thread in self._threads:
@@ -71,6 +66,10 @@ class Pipeline(ABC):
 
     def reports(self) -> list[Report]:
         """Return the reports of the last trial."""
+        return []
+
+    def setup_counts(self) -> list[SetupCounts]:
+        """Return the counts for each report, after the records from `setup` have been processed."""
         return []
 
 
@@ -117,14 +116,19 @@ class Applications(Pipeline):
         for program in programs:
             if program.engine is not None:
                 raise already_running(program)
-            self._format = input_formats(program).get(topic, self._format)
+            for part, formats in ("key", input_key_formats(program)), ("value", input_formats(program)):
+                if topic in formats:
+                    self.formats[part] = formats[topic]
             if any(node.holds_results or node.ticks for node in program.topology.nodes):
                 self.notes.append(
                     "the time for which windows, joins or timers hold results back is not included"
                 )
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        self._programs = [program.copy_for(cluster, str(directory / "state")) for program in self._originals]
+        self._programs = [
+            stack.enter_context(program.substituted(cluster, str(directory / "state")))
+            for program in self._originals
+        ]
         counts = {name: count for program in self._programs for name, count in program.outputs.items()}
         for name in (name for program in self._programs for name in input_topics(program)):
             if name not in cluster.topics:
@@ -147,6 +151,9 @@ class Applications(Pipeline):
 
     def reports(self) -> list[Report]:
         return [program.profile.report() for program in self._programs if program.profile]
+
+    def setup_counts(self) -> list[SetupCounts]:
+        return list(map(setup_counts_of, self._programs))
 
 
 def _stages_of(program: Program) -> Iterator[Stage]:
@@ -175,6 +182,10 @@ class Handler(Pipeline):
         except ConfigError:
             message = f"the handler {self.name} is async; benchmark it as a step of a streams application"
             raise ConfigError(message, option="pipeline") from None
+        for part in "key", "value":
+            given = options.get(option := f"{part}_deserializer")
+            if isinstance(given, (str, Serde)):  # a function does not tell how to serialize
+                self.formats[part] = format_of(SCHEMA if given == "schema" else given, option, nonce="")
         self._handler = handler
         self._options: dict[str, Any] = {**options, "isolation_level": "read_committed", "stop_at_end": False}
 
@@ -197,6 +208,9 @@ class Handler(Pipeline):
 
     def reports(self) -> list[Report]:
         return [self._group.report()]
+
+    def setup_counts(self) -> list[SetupCounts]:
+        return [SetupCounts()]
 
 
 class Command(Pipeline):

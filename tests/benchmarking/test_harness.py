@@ -13,12 +13,13 @@ from math import inf
 import pytest
 from msgspec.structs import replace
 
-from streamlog import Record, Streams, tumbling
+from streamlog import Record, Streams, serde, tumbling
 from streamlog.benchmarking import figures
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.testing import BenchmarkResult, benchmark_pipeline, read_records
 
 measure = partial(benchmark_pipeline, warmup=2, repeats=1)
+ENCODED = [("msgpack", 7), ("int64", 12345678), ("json", "42"), ("json", "ann"), ("str", "ann")]
 CLIENT = """
 import os, sys, time
 from confluent_kafka import Consumer, Producer
@@ -143,6 +144,76 @@ def test_values_are_not_encoded_with_a_guessed_schema():
     app.stream("in", value="schema").to("out")
     with pytest.raises(BenchmarkError, match="has a registered schema"):
         measure(app, lambda number: {"n": number})
+    with pytest.raises(BenchmarkError, match="has a registered schema"):
+        received(str, value_deserializer="schema")
+
+
+def test_input_with_another_partition_count_names_the_setting():
+    run = partial(received, str, setup=lambda cluster: cluster.create_topic("input", partitions=4))
+    with pytest.raises(BenchmarkError, match="pass partitions=4"):
+        run()
+    assert {record.partition for record in run(partitions=4)[0]} == {0, 1, 2, 3}
+
+
+@pytest.mark.streamlog(leaks=False)  # after a run, the view of a global table has its own consumer
+@pytest.mark.parametrize(("kind", "store"), [("global_table", "memory"), ("table", "disk")])
+def test_steps_read_the_stores_of_their_trial(streamlog_cluster, kind, store):
+    versions, seen = iter(range(4)), set()
+
+    def setup(cluster):
+        for name in "in", "prices":
+            cluster.create_topic(name, partitions=2)
+        with cluster.producer() as producer:
+            producer.send("prices", b"%d" % next(versions), key=b"tea")
+
+    app = Streams(streamlog_cluster, "app", store=store)
+    getattr(app, kind)("prices", value="json")
+    prices = app.store("prices")
+    app.stream("in").peek(lambda _: seen.update([prices["tea"], app.store("prices")["tea"]])).to("out")
+    run = partial(measure, app, str, topic="in", setup=setup, backlog=10)
+    run()
+    setup(streamlog_cluster)
+    app.run(stop_at_end=True)
+    run(repeats=2)
+    assert seen == {0, 2, 3} and prices["tea"] == 1
+
+
+@pytest.mark.parametrize("kind", ["table", "global_table"])
+def test_shares_exclude_the_records_from_setup(kind):
+    def setup(cluster):
+        with cluster.producer(transactional_id="setup") as producer, producer.transaction():
+            producer.send_many("users", [(b"%d" % number, b"1") for number in range(500)])
+            producer.send_many("users", [(None, b"1")] * 3)
+
+    app = Streams(":memory:", "app", on_error="skip")
+    values = app.stream("in", value="json").map(lambda number: 1 // (number % 4))
+    values.join(getattr(app, kind)("users")).to("out")
+    text = str(measure(app, int, topic="in", setup=setup, backlog=10))
+    assert "25% of the records failed" in text and "75% of the records had no key" in text
+    assert "from setup had no key (3 in all)" in text
+
+
+@pytest.mark.parametrize(("format", "key"), ENCODED)
+def test_keys_are_encoded_in_the_declared_format(format, key):
+    seen, app = set(), Streams(":memory:", "app")
+    app.stream("in", key=format).peek(lambda key, _: seen.add(key), with_key=True).to("out")
+    app.stream("in").to("copy")
+    measure(app, lambda number: (key, number), backlog=10)
+    assert seen == {key}
+
+
+@pytest.mark.parametrize(("format", "cause"), [("int64", "expected int"), ("schema", "registered schema")])
+def test_key_that_cannot_be_encoded_is_an_error(format, cause):
+    app = Streams(":memory:", "app")
+    app.stream("in", key=format).to("out")
+    with pytest.raises(BenchmarkError, match=cause):
+        measure(app, lambda number: ("12345678", number))
+
+
+@pytest.mark.parametrize(("format", "data"), [*ENCODED, (serde.msgpack(list[int]), [1]), (bytes.decode, "a")])
+def test_records_are_encoded_for_the_deserializers_of_a_handler(format, data):
+    seen, _ = received(lambda _: (data, data), key_deserializer=format, value_deserializer=format)
+    assert [(record.key, record.value) for record in seen] == [(data, data)] * 12
 
 
 def test_failures_are_raised():
