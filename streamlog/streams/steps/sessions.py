@@ -67,9 +67,9 @@ class KeyWindows(Windows):
             span: state for span, (state, _) in self.starting(kept, aggregates, first_ms, UNLIMITED).items()
         }
 
-    def last_ms(self, entry: Entry) -> int:
+    def last_ms(self, one: Entry) -> int:
         """Return the highest timestamp of the records in an entry."""
-        return int(entry[-2])
+        return int(one[-2])
 
 
 class session(KeyWindows):
