@@ -155,7 +155,11 @@ class Leaks:
 
     def found(self, cluster: Cluster) -> list[str]:
         """Return a line for each consumer, cluster and thread that the test should have closed."""
-        unclosed = [repr(consumer) for consumer in cluster._consumers if not engine_of(consumer).is_dropped]
+        unclosed = [
+            repr(consumer)
+            for consumer in cluster._consumers
+            if not (engine_of(consumer).is_dropped or engine_of(consumer).is_internal)
+        ]
         unclosed += cluster._consumers.never_closed
         lines = [
             f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed

@@ -155,7 +155,6 @@ def test_input_with_another_partition_count_names_the_setting():
     assert {record.partition for record in run(partitions=4)[0]} == {0, 1, 2, 3}
 
 
-@pytest.mark.streamlog(leaks=False)  # after a run, the view of a global table has its own consumer
 @pytest.mark.parametrize(("kind", "store"), [("global_table", "memory"), ("table", "disk")])
 def test_steps_read_the_stores_of_their_trial(streamlog_cluster, kind, store):
     versions, seen = iter(range(4)), set()

@@ -119,6 +119,9 @@ class OpenConsumers(OpenClients[Consumer]):
 
         description = repr(client)
         engine_of(client).is_dropped = True
+        if engine_of(client).is_internal:
+            super()._drop(client)
+            return
         self.never_closed.append(description)
         super()._drop(client)
         warnings.warn(f"unclosed {description}; use `with`, or call close()", ResourceWarning, stacklevel=4)

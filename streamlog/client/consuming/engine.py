@@ -108,6 +108,8 @@ class ConsumerEngine:
         It returns the next records, or a partition that it fetched into the buffer, or None if it did
         nothing.
         """
+        self.is_internal = False
+        """Whether the library keeps the consumer open, so that the application is not expected to close it."""
         self.reads_recreated_topics = True
         """Whether to continue with a topic that replaces an assigned one, instead of raising an error."""
         self.backend = connect(self)

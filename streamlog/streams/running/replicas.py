@@ -16,6 +16,7 @@ from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.columns import FIELDS
 from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
@@ -165,6 +166,7 @@ class Replicas:
             self._consumer = self.cluster.consumer(
                 isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
             )
+            engine_of(self._consumer).is_internal = True
         consumer = self._consumer
         if not self._tombstone_retention_ms:
             try:
