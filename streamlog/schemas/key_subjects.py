@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
-from streamlog.errors.schemas import SchemaRegistryError, is_denied
+from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied
 from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import Registry, if_available
 from streamlog.values.shapes import may_be_versions
@@ -63,6 +63,8 @@ def readable_versions(registry: Registry, subject: str) -> list[int]:
     """Return all versions of a key subject. Warn and return none if the user may read schemas only by id."""
     try:
         return registry.versions(subject, deleted=True)
+    except SchemaNotFoundError:
+        return []
     except SchemaRegistryError as error:
         if not is_denied(error) or str(error.error_code).startswith("401"):  # a token may have expired
             raise

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import cached_property, partial, reduce
 from typing import Any, Final
 
@@ -156,16 +155,15 @@ def key_shapes(
     codec: Any = writer.codec
     subject, message = subject or f"{topic}-key", codec.descriptor.full_name if writer.indexes else None
     history: list[tuple[int, TypeShape]] = []
-    with suppress(SchemaNotFoundError):
-        for version in readable_versions(registry, subject):
-            with suppress(SchemaNotFoundError):
-                schema = registry.get(subject, version, deleted=True)
-                shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
-                shape = without_deferred(shape)
-                if not any(
-                    shape == old and (at >= first_version or version < first_version) for at, old in history
-                ):
-                    history.append((version, shape))
+    for version in readable_versions(registry, subject):
+        try:
+            schema = registry.get(subject, version, deleted=True)
+            shape = registry.writer(schema, message if schema.type == "PROTOBUF" else None).codec.shape
+        except SchemaNotFoundError:
+            continue
+        shape = without_deferred(shape)
+        if not any(shape == old and (at >= first_version or version < first_version) for at, old in history):
+            history.append((version, shape))
     warn_of_unrelated_keys(registry, topic, writer, subject if history else None)
     written = [shape for _, shape in history]
     own = without_deferred(codec.shape)  # their conversion is not reversible, which respelling requires
