@@ -96,11 +96,8 @@ class GroupCoordinator(Coordinator):
         self.check_readable(hosted.partition)
 
         def ask(machine: GroupMachine) -> dict[TopicPartition, OffsetAndMetadata]:
-            if partitions is None:
-                return machine.all_committed()
-            check_stable(machine, partitions)
-            found = {tp: machine.committed(*tp) for tp in sorted(partitions)}
-            return {tp: offset for tp, offset in found.items() if offset is not None}
+            check_stable(machine, partitions or ())
+            return machine.current_offsets(partitions, self._broker.metadata.image.topics)
 
         return hosted.replicated(ask)
 

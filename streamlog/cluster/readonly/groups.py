@@ -102,12 +102,7 @@ class StoredGroups:
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return the committed offsets of these partitions (None for all), omitting those without one."""
         group = self.group(group_id)
-        if group is None:
-            return {}
-        if partitions is None:
-            return group.machine.all_committed()
-        found = ((partition, group.machine.committed(*partition)) for partition in partitions)
-        return {partition: offset for partition, offset in found if offset is not None}
+        return {} if group is None else group.machine.current_offsets(partitions, self._cluster.topics)
 
     def get_or_create(self, group_id: str) -> NoReturn:
         self._cluster.refuse_write(f"joining group {group_id!r}")

@@ -33,6 +33,7 @@ from typing import Final
 import msgspec
 from typing_extensions import assert_never
 
+from streamlog.core.cluster.cluster_image import TopicImage
 from streamlog.core.group import (
     consumer_heartbeats,
     group_membership,
@@ -167,9 +168,21 @@ class GroupMachine(Machine):
 
     def all_committed(self) -> dict[TopicPartition, OffsetAndMetadata]:
         """Return all committed offsets, sorted by partition."""
+        return self.current_offsets(None, {})
+
+    def current_offsets(
+        self, partitions: Iterable[TopicPartition] | None, topics: Mapping[str, TopicImage]
+    ) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the offsets of some or all partitions, except those of an earlier topic with the same name.
+
+        A topic can be recreated before the deletion of its offsets has been replicated.
+        """
+        wanted = sorted(self._offsets.copy() if partitions is None else partitions)
+        topic_ids = {name: image.topic_id for name, _ in wanted if (image := topics.get(name))}
         return {
             partition: OffsetAndMetadata(stored.offset, stored.metadata, stored.leader_epoch)
-            for partition, stored in sorted(self._offsets.copy().items())
+            for partition in wanted
+            if (stored := self._offsets.get(partition)) and not _is_stale(partition, stored, topic_ids)
         }
 
     def topics_with_offsets(self) -> set[str]:

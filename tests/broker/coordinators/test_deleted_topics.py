@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import permutations
 
 import pytest
 
@@ -58,3 +59,18 @@ def test_loading_keeps_a_held_offset_of_the_recreated_topic(
     end(cluster, 7, True)
     end(cluster, 8, True)
     assert offsets(cluster) == [1, -1]
+
+
+def test_old_offsets_are_hidden_before_their_deletion_is_replicated() -> None:
+    with streamlog.open(":memory:", brokers=3) as cluster:
+        cluster.create_topic("orders", partitions=2)
+        group = cluster.consumer_group("billing", ["orders"])
+        group.reset_offsets({("orders", 0): 0, ("orders", 1): 0})
+        assert len(group.offsets()) == 2
+        for sender, receiver in permutations(range(3), 2):
+            cluster.network.drop(sender, receiver, 1.0)
+        cluster.delete_topic("orders")
+        cluster.create_topic("orders", partitions=2)
+        found = group.offsets()
+        cluster.network.heal()
+        assert found == {}
