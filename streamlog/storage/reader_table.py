@@ -24,9 +24,9 @@ import sys
 from collections.abc import Callable
 from functools import cache
 from struct import Struct
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
-from streamlog.errors import ReadersFullError
+from streamlog.errors import ClosedError, ReadersFullError
 from streamlog.runtime import SystemRandom
 from streamlog.storage.filesystem import ENGINE_LOCK
 from streamlog.storage.lock_file import BYTE_LOCK
@@ -66,6 +66,18 @@ def _mutex_bytes() -> int:
     return len(mutex.raw.rstrip(b"\xff"))
 
 
+class _ClosedMemory:
+    """Replaces the memory of a closed table. Another thread may be beginning a snapshot at that time."""
+
+    def __len__(self, *_: object) -> NoReturn:
+        raise ClosedError("the store is closed")
+
+    __getitem__ = __setitem__ = __len__
+
+
+_CLOSED: Final[Any] = _ClosedMemory()
+
+
 class ReaderTable:
     """One process's view of the table of a store."""
 
@@ -96,12 +108,13 @@ class ReaderTable:
         """Free this process's slots. Idempotent. A forked child only closes its copy of the file."""
         if self._file.closed:
             return
-        if self._pid == os.getpid():
+        self._longs = _CLOSED  # first, so that no thread publishes in a slot that has been freed
+        if self._pid == os.getpid() and self._words is not _CLOSED:
             for slot in self._slots():
                 if self.holder_of(slot) == self.id:
                     self._words[slot * 16 + 2] = 0
             self._lock(fcntl.F_UNLCK, 0, 0)  # a forked child may share the open file
-        self._words = self._longs = self._map = None  # type: ignore[assignment]
+        self._words = self._map = _CLOSED
         self._file.close()
 
     # -- slots -----------------------------------------------------------------------------------------------
@@ -130,7 +143,7 @@ class ReaderTable:
         """Return a new slot. Raises ReadersFullError, or StreamlogTimeoutError if a process is stopped."""
         import ctypes
 
-        mutex = ctypes.byref(ctypes.c_char.from_buffer(self._map, len(_HEADER)))
+        mutex = ctypes.byref(ctypes.c_char.from_buffer(self._words[:], len(_HEADER)))
         taken: list[int] = []
         wait_for_process(
             lambda: self._try_to_take(self._free_slot(), mutex, taken),

@@ -13,6 +13,7 @@ import weakref
 from collections.abc import Callable
 from typing import Any, Final
 
+from streamlog.errors import ClosedError
 from streamlog.runtime import ThreadWaiter
 from streamlog.storage.filesystem import ENGINE_LOCK, translated
 from streamlog.storage.reader_table import IDLE, ReaderTable
@@ -109,7 +110,10 @@ class RegisteredStore:
 
     def release(self, slot: int) -> None:
         if self._used.pop(slot, None) is not None:
-            self._table.publish(slot, IDLE)
+            try:
+                self._table.publish(slot, IDLE)
+            except ClosedError:
+                return  # closing frees all slots
             self._free.append(slot)
 
     def reader_check(self) -> int:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from streamlog.errors import ReadersFullError, StreamlogTimeoutError
+from streamlog.errors import ClosedError, ReadersFullError, StreamlogTimeoutError
 from streamlog.storage import reader_table, stopped_processes
 from streamlog.storage.env import Environment
 
@@ -113,3 +113,30 @@ def test_slot_of_a_dropped_snapshot_is_used_again(tmp_path):
         environment.snapshot()
     assert environment.stats().reader_slots == 0
     assert environment.close()
+
+
+def test_closing_at_any_line_of_a_snapshot_gives_closed_error(tmp_path):
+    """Another thread closes a guest's stores when the ownership changes."""
+    Environment.open(tmp_path).close()
+
+    def read_with_close_at(line):
+        environment, lines = Environment.open(tmp_path, read_only=True), iter(range(10_000))
+
+        def trace(frame, event, _):
+            if event == "line" and next(lines) == line:
+                environment.close()
+            return trace if frame.f_globals["__name__"].startswith("streamlog.storage") else None
+
+        previous = sys.gettrace()
+        sys.settrace(trace)
+        try:
+            with environment.snapshot() as snapshot:
+                assert snapshot.get(b"missing") is None
+        except ClosedError:
+            return "closed"
+        finally:
+            sys.settrace(previous)
+            assert environment.close()
+        return "read" if next(lines) > line else "not interrupted"
+
+    assert {read_with_close_at(line) for line in range(250)} == {"closed", "read", "not interrupted"}
