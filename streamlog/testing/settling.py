@@ -17,8 +17,11 @@ A Kafka cluster (`streamlog.connect`) sends no notifications, so it is polled ev
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, NamedTuple
+from weakref import WeakKeyDictionary
 
 import msgspec
 
@@ -31,14 +34,17 @@ from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.remote_clients.access_control import Operation, ResourceType
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC
 from streamlog.core.group.consumer_protocol import decode_subscription
 from streamlog.core.group.group_state import State
+from streamlog.core.group.lag import partitions_read
 from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
+from streamlog.wire.handlers.authorized_operations import is_client_authorized
 from streamlog.wire.handlers.patterns import matching_topics
 
 if TYPE_CHECKING:
@@ -46,16 +52,20 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.groups.consumer_group import GroupMember
     from streamlog.core.group.group_state import GroupView, MemberView
     from streamlog.wire.handlers.readers import ConnectedMember
 
 POLL_MS: Final = 20
 REMOTE_POLL_MS: Final = 50
 NO_GROUPS: Final = "no consumer group exists; consumers without a group are not tracked"
+UNASSIGNED: Final = "unassigned, because the members have not discovered it yet"
+NOT_STARTED: Final = "assigned, but the consumer has not started reading"
 REMOVED: Final = "its consumer was removed from the group, and has neither rejoined nor closed"
 SHARED_ID: Final = (
     "; its position is uncertain because other consumers use its client.id, so give each its own"
 )
+_warned_groups: Final[WeakKeyDictionary[Cluster, set[str]]] = WeakKeyDictionary()
 
 
 class Stuck(msgspec.Struct, frozen=True):
@@ -166,16 +176,24 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
             except StreamlogError as error:  # a coordinator or a leader is being replaced
                 backend.check_usable()
                 stuck = [Stuck(None, f"cannot inspect the consumer groups: {error}")]
-            if not stuck:
-                if brokers is not None:
-                    _warn_of_undiscovered_topics(cluster, brokers, groups)
-                return
             left_ms = deadline_ms - clock.monotonic_ms()
-            if left_ms <= 0:
+            if not stuck or left_ms <= 0:
+                _warn_of_limits(cluster, brokers, groups)
+                if not stuck:
+                    return
                 raise NotSettledError(timeout_ms, [*stuck, *_unsupported_requests(cluster)])
             changes.wait(left_ms)
     finally:
         changes.close()
+
+
+def _warn_of_limits(cluster: Cluster, brokers: BrokerCluster | None, groups: list[str] | None) -> None:
+    """Log what the checks could not see."""
+    if brokers is not None:
+        _warn_of_undiscovered_topics(cluster, brokers, groups)
+    else:
+        with suppress(StreamlogError):  # the checks have reported it, if it matters
+            _warn_of_other_members(cluster, groups)
 
 
 def _warn_of_undiscovered_topics(cluster: Cluster, brokers: BrokerCluster, groups: list[str] | None) -> None:
@@ -367,8 +385,7 @@ class _ProgressCheck:
         owners = group.owners() if are_consumers else {}
         names = _subscribed(group) if are_consumers else set()
         for member in group.members if are_consumers else ():
-            if not self._backend.metadata.image.acls:  # ACLs may hide a matching topic from the member
-                names.update(matching_topics(member.pattern, self._backend))
+            names.update(self._wanted_topics(group, member))
         committed = self._backend.coordinator.committed(group.group_id, None)
         topics = self._backend.topics
         for missing in sorted(names - set(topics)):
@@ -388,12 +405,24 @@ class _ProgressCheck:
         for tp in sorted(wanted | owners.keys() | abandoned | former):
             owner, where = owners.get(tp), committed.get(tp)
             if owner is None and tp in wanted:
-                yield Stuck(group.group_id, "unassigned, because the members have not discovered it yet", tp)
+                yield Stuck(group.group_id, UNASSIGNED, tp)
             elif owner is None and tp in abandoned:
                 if where is None or any(self._check_partition(group, tp, None, where.offset)):
                     yield Stuck(group.group_id, REMOVED, tp)
             else:
                 yield from self._check_partition(group, tp, owner, None if where is None else where.offset)
+
+    def _wanted_topics(self, group: GroupView, member: MemberView) -> Iterable[str]:
+        """Return the topics that a member will read once it has noticed all changes."""
+        if (consumer := self._consumers.get(member.member_id)) is not None:
+            return consumer.subscription
+        matching = matching_topics(member.pattern, self._backend)
+        if (client := self._kafka_members(group).get(member.member_id)) is None:
+            return () if self._backend.metadata.image.acls else matching
+        may_describe = partial(
+            is_client_authorized, client.connection, Operation.DESCRIBE, ResourceType.TOPIC
+        )
+        return filter(may_describe, matching)
 
     def _kafka_members(self, group: GroupView) -> dict[str, ConnectedMember]:
         found: dict[str, ConnectedMember] = {}
@@ -422,7 +451,7 @@ class _ProgressCheck:
         reader = None if owner is None or owner.is_stopped else self._reader(group, tp, owner, end)
         if reader is not None and committed is None:
             if not reader.has_position:  # with auto.offset.reset=latest it could miss a record sent now
-                why = "assigned, but the consumer has not started reading" + reader.doubt
+                why = NOT_STARTED + reader.doubt
                 yield Stuck(group.group_id, why, tp, None, None, end, reader.name, reader.error)
                 return
             if reader.started_at_end:
@@ -458,15 +487,20 @@ class _ProgressCheck:
                 return _Reader(name, None, False, False)
             doubt = SHARED_ID if start.is_shared else ""
             return _Reader(name, position, start.has_started, start.offset == end, doubt=doubt)
-        engine = engine_of(consumer)
-        engine.commits.make_due()
-        engine.backend.wake()
-        error = engine.traffic.last_error
-        assigned = engine.assigned.get(tp)
-        if assigned is None or assigned.position == UNKNOWN_OFFSET:
-            return _Reader(name, None, assigned is not None and assigned.paused, False, error)
-        started_at_end = assigned.position == end and not assigned.has_uncommitted
-        return _Reader(name, assigned.position, True, started_at_end, error)
+        engine_of(consumer).commits.make_due()
+        engine_of(consumer).backend.wake()
+        return _own_reader(consumer, name, tp, end)
+
+
+def _own_reader(consumer: Consumer, name: str, tp: TopicPartition, end: int) -> _Reader:
+    """Describe a consumer of this process."""
+    engine = engine_of(consumer)
+    error = engine.traffic.last_error
+    assigned = engine.assigned.get(tp)
+    if assigned is None or assigned.position == UNKNOWN_OFFSET:
+        return _Reader(name, None, assigned is not None and assigned.paused, False, error)
+    started_at_end = assigned.position == end and not assigned.has_uncommitted
+    return _Reader(name, assigned.position, True, started_at_end, error)
 
 
 class _Reader(NamedTuple):
@@ -497,19 +531,66 @@ def _stuck_remote(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]
         if state not in ("Stable", "Empty"):
             yield Stuck(name, f"is rebalancing ({state})")
             continue
-        owners = {
-            tp: f"{member.member_id} of client {member.client_id!r}"
-            for member in members
-            for tp in member.assignment
-        }
-        committed = group.offsets()
-        for tp, lag in sorted(group.lag().items()):
-            end = cluster.topic(tp.topic)[tp.partition].high_watermark if lag else 0
-            if lag and _has_records(cluster, tp, committed.get(tp, end - lag)):
-                why = "not read and committed to the end"
-                yield Stuck(name, why, tp, committed.get(tp), None, end, owners.get(tp, ""))
+        yield from _stuck_remote_partitions(cluster, name, members)
     for consumer in consumers_of(cluster):
         engine_of(consumer).commits.make_due()
+
+
+def _stuck_remote_partitions(cluster: Cluster, name: str, members: Sequence[GroupMember]) -> Iterator[Stuck]:
+    """Check the partitions of a group. Only this cluster's own consumers reveal subscriptions and positions."""
+    own = _joined_consumers(cluster, name) if members else []
+    readers = {tp: consumer for consumer in own for tp in consumer.assignment}
+    owners = {
+        tp: f"{member.member_id} of client {member.client_id!r}"
+        for member in members
+        for tp in member.assignment
+    }
+    topics = {tp.topic for tp in owners}.union(*(consumer.subscription for consumer in own))
+    committed, existing = cluster.consumer_group(name).offsets(), cluster.topics
+    # Committed offsets show what a group reads only if nothing else does.
+    for tp in partitions_read(
+        topics,
+        {} if topics else committed,
+        lambda topic: len(cluster.topic(topic)) if topic in existing else 0,
+    ):
+        if topics and (tp not in owners or (len(own) >= len(members) and tp not in readers)):
+            yield Stuck(name, UNASSIGNED, tp)
+            continue
+        partition, owner = cluster.topic(tp.topic)[tp.partition], owners.get(tp, "")
+        end = partition.high_watermark
+        reader = _own_reader(readers[tp], owner, tp, end) if tp in readers and tp not in committed else None
+        if reader is not None and not reader.has_position:
+            yield Stuck(name, NOT_STARTED, tp, None, None, end, owner, reader.error)
+        elif committed.get(tp, 0) < end and not (reader is not None and reader.started_at_end):
+            start = max(committed.get(tp, 0), partition.log_start_offset)
+            if _has_records(cluster, tp, start):
+                yield Stuck(
+                    name, "not read and committed to the end", tp, committed.get(tp), None, end, owner
+                )
+
+
+def _joined_consumers(cluster: Cluster, group: str) -> list[Consumer]:
+    return [
+        consumer
+        for consumer in consumers_of(cluster)
+        if (engine := engine_of(consumer)).config.group_id == group
+        and engine.membership is not None
+        and engine.membership.generation >= 0
+    ]
+
+
+def _warn_of_other_members(cluster: Cluster, groups: list[str] | None) -> None:
+    """Log once for each group that has members whose subscriptions and positions are unknown."""
+    warned = _warned_groups.setdefault(cluster, set())
+    for name in sorted(set(cluster.groups if groups is None else groups) - warned):
+        if len(cluster.consumer_group(name).members()) > len(_joined_consumers(cluster, name)):
+            warned.add(name)
+            Logger("streamlog.testing").log(
+                WARNING,
+                "settle() sees only the assignments and commits of other clients in group %r; create their "
+                "topics before they subscribe, and set auto.offset.reset=earliest",
+                name,
+            )
 
 
 def _has_records(cluster: Cluster, tp: TopicPartition, offset: int) -> bool:

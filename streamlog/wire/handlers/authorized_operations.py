@@ -11,6 +11,7 @@ from streamlog.cluster.remote_clients.access_control import CLUSTER_NAME, Operat
 
 if TYPE_CHECKING:
     from streamlog.wire.handlers.exchange import Exchange
+    from streamlog.wire.server.connection import Connection
 
 OPERATIONS_OMITTED: Final = -2_147_483_648
 READ, DELETE, DESCRIBE = Operation.READ, Operation.DELETE, Operation.DESCRIBE
@@ -25,7 +26,12 @@ OPERATIONS: Final = {
 
 def is_authorized(exchange: Exchange, operation: Operation, kind: ResourceType, name: str) -> bool:
     """Return whether the client may perform an operation on a resource."""
-    authorizer, client = exchange.listener.security.authorizer, exchange.connection
+    return is_client_authorized(exchange.connection, operation, kind, name)
+
+
+def is_client_authorized(client: Connection, operation: Operation, kind: ResourceType, name: str) -> bool:
+    """Like `is_authorized`, but outside of a request."""
+    authorizer = client.listener.security.authorizer
     return authorizer is None or authorizer.allows(client.principal, client.host, operation, kind, name)
 
 

@@ -9,6 +9,7 @@ import pytest
 
 import streamlog
 from streamlog.cluster.remote_clients.access_control import Acl, create_acls
+from streamlog.testing import NotSettledError, settle
 from streamlog.wire.handlers.authorization import RULES
 from streamlog.wire.handlers.requests import SERVED
 from streamlog.wire.protocol.codec import APIS, Message
@@ -350,3 +351,17 @@ def test_consumer_protocol_reveals_only_topics_that_the_user_may_describe(
     assert limited.join("a", 2, [0, 1]) == (5, [0, 1])
     assert unlimited.heartbeat("b", 4) == (5, [0, 1, 2, 3, 4, 5])
     assert limited.describe() == 29
+
+
+def test_settle_awaits_only_the_matching_topics_that_the_user_may_describe(
+    cluster: streamlog.Cluster, alice: WireClient
+) -> None:
+    allow(cluster, GROUP, "billing", READ)
+    for topic in "orders", "sales":
+        allow(cluster, TOPIC, topic, READ)
+    WireGroup(alice).join("a", subscribed_topic_regex="s.*")
+    for topic in "sales", "salaries":
+        cluster.create_topic(topic, partitions=2)
+    with pytest.raises(NotSettledError, match="sales-1: unassigned") as raised:
+        settle(cluster, 0)
+    assert "salaries" not in str(raised.value)
