@@ -230,14 +230,17 @@ def streamlog_benchmark(request: pytest.FixtureRequest) -> Callable[..., Benchma
     from streamlog.testing.benchmarks import benchmark_pipeline, fixtures_for_calls, store_rounds
 
     has_plugin = hasattr(request.config.option, "benchmark_compare")
-    fixtures = fixtures_for_calls(request.getfixturevalue("benchmark")) if has_plugin else None
+    fixture = request.getfixturevalue("benchmark") if has_plugin else None
+    fixtures = fixtures_for_calls(fixture)
 
     def run(*arguments: Any, **options: Any) -> BenchmarkResult:
+        if has_plugin:  # a failed call stores no rounds, and the plugin would warn about an unused fixture
+            request.addfinalizer(lambda: setattr(fixture, "skipped", True))
         result = benchmark_pipeline(*arguments, **options)
         if result.settings.rate is not None and (result.overloaded or result.p99_ms is None):
             pytest.fail(str(result), pytrace=False)
         request.node.add_report_section("call", BENCHMARK, str(result))
-        if fixtures is not None:
+        if has_plugin:
             store_rounds(next(fixtures), result)
         return result
 

@@ -21,8 +21,8 @@ def test_other():
 
 @pytest.fixture
 def run(tmp_path):
-    def call(*options):
-        (tmp_path / "test_speed.py").write_text(TEST)
+    def call(*options, test=TEST):
+        (tmp_path / "test_speed.py").write_text(test)
         command = [sys.executable, "-m", "pytest", "-p", "pytest_streamlog", *options]
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
         environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
@@ -39,6 +39,11 @@ def test_repeats_become_the_rounds_of_pytest_benchmark(run, tmp_path):
     for saved in calls:
         seconds = sorted(1 / trial["achieved_rate"] for trial in saved["extra_info"]["streamlog"]["trials"])
         assert [saved["stats"][name] for name in ("min", "median", "max")] == seconds
+
+
+def test_failed_call_is_not_reported_as_an_unused_fixture(run):
+    printed = run("-p", "pytest_benchmark.plugin", test=TEST.replace("backlog=10", "backlog=-1"))
+    assert "1 failed, 1 passed" in printed and "not used" not in printed
 
 
 @pytest.mark.long
