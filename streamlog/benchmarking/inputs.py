@@ -33,10 +33,14 @@ _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".json": "json", ".jsonl": "jso
 
 
 class Inputs:
-    """The serialized records, which are read as far as needed and are the same for every trial."""
+    """The serialized records, which are read as far as needed and are the same for every trial.
 
-    def __init__(self, records: Iterator[Record], name: str) -> None:
-        self._unread, self._name = records, name
+    Attributes:
+        cluster: The user's cluster that they come from, if any.
+    """
+
+    def __init__(self, records: Iterator[Record], name: str, cluster: Cluster | None = None) -> None:
+        self._unread, self._name, self.cluster = records, name, cluster
         self._records: list[Record] = []
         self.notes: list[str] = []
 
@@ -72,7 +76,7 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
             cluster = stack.enter_context(open_cluster(":memory:", sync="off", log_retention_ms=-1))
             yield Inputs(_of_topic(_copied(given, cluster), stack), "the file")
         elif isinstance(given, Topic):
-            yield Inputs(_of_topic(given, stack), f"topic {given.name!r}")
+            yield Inputs(_of_topic(given, stack), f"topic {given.name!r}", given._cluster)
         elif callable(given):
             yield Inputs((_created(given, number, formats) for number in count()), "the function")
         else:

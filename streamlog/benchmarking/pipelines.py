@@ -39,11 +39,13 @@ class Pipeline(ABC):
 
     Attributes:
         topic: The topic that gets the load.
+        schema_clusters: The clusters whose schema registries it uses outside a benchmark.
     """
 
     def __init__(self, name: str, topic: str, output: str | None) -> None:
         self.name, self.topic, self.output = name, topic, output
         self.formats: Formats = {}
+        self.schema_clusters: list[Cluster] = []
         self.notes: list[str] = []
         self._threads: list[Background] = []
 
@@ -116,6 +118,8 @@ class Applications(Pipeline):
         for program in programs:
             if program.engine is not None:
                 raise already_running(program)
+            if program.schema_formats:
+                self.schema_clusters.append(program.cluster)
             for part, formats in ("key", input_key_formats(program)), ("value", input_formats(program)):
                 if topic in formats:
                     self.formats[part] = formats[topic]

@@ -16,6 +16,7 @@ from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures
 from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver
 from streamlog.benchmarking.omissions import omission_notes
 from streamlog.benchmarking.pipelines import Command, Pipeline
+from streamlog.benchmarking.registries import InputSchemas
 from streamlog.benchmarking.threads import Background
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import BenchmarkError
@@ -48,6 +49,8 @@ class Trials:
         self._pipeline, self._inputs, self._settings = pipeline, inputs, settings
         self._setup, self._timeout = setup, timeout
         self._is_command = isinstance(pipeline, Command)
+        sources = [] if inputs.cluster is None else [inputs.cluster]
+        self._schemas = InputSchemas([*sources, *pipeline.schema_clusters])
 
     def run(self, count: int, rate: float | None = None) -> Trial:
         """Measure `count` records at a rate, or as a backlog."""
@@ -91,6 +94,7 @@ class Trials:
                 log_retention_ms=-1,
             )
         )
+        self._schemas.copy_to(cluster)
         self._create_topics()
         paired = pipeline.output if self._is_command else None
         if paired:

@@ -213,7 +213,12 @@ def with_counter(changes: list[Change], id_max: int) -> list[Change]:
     """Add the highest id to the records of a change, if they include a tombstone."""
     if all(value is not None for _, value in changes):
         return changes
-    return [Change(COUNTER_KEY, msgspec.json.encode({"maxId": id_max})), *changes]
+    return [counter_set(id_max), *changes]
+
+
+def counter_set(id_max: int) -> Change:
+    """Return the record that marks all ids up to and including `id_max` as used."""
+    return Change(COUNTER_KEY, msgspec.json.encode({"maxId": id_max}))
 
 
 def subject_deleted(subject: str, version: int) -> Change:

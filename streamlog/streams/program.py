@@ -43,6 +43,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
     from streamlog.streams.rows.error_policy import Faults
+    from streamlog.streams.rows.schema_formats import SchemaFormat
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.main_loop import ThreadedRun
@@ -63,6 +64,8 @@ class Program:
     """The process that created `engine`."""
     substitute: Program | None = None
     """The copy that is running in this program's place; see `substituted`."""
+    schema_formats: tuple[SchemaFormat, ...] = ()
+    """The formats of its steps that use the schema registry."""
 
     def __init__(
         self,
@@ -216,7 +219,11 @@ class Program:
             from streamlog.streams.rows.schema_formats import SchemaFormat
 
             codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
-            return SchemaFormat(codec, option == "key", self.name, lambda: self.cluster, topic)
+            format = SchemaFormat(
+                codec, option == "key", self.name, lambda: (self.substitute or self).cluster, topic
+            )
+            self.schema_formats += (format,)
+            return format
         return format_of(given, option, self._nonce)
 
     def key_format(self, given: object) -> Format:
@@ -253,18 +260,23 @@ class Program:
         """Yield a program that runs the same steps on another cluster, without using this one's state.
 
         The two share their topology, so only one may run at a time. Steps may hold views of this program's
-        stores, so those read the copy's stores until the block ends.
+        stores, so those read the copy's stores until the block ends. Likewise, formats use its schema registry.
         """
         other = copy(self)
         other._cluster, other.runtime = cluster, runtime_of(cluster)
         other.state_dir = None if self.state_dir is None else state_dir
         other.last_engine = other.profile = other.disks = other.retried_error = None
         other.is_started, other.failure = True, None
-        self.substitute = other
         try:
+            self._set_substitute(other)
             yield other
         finally:
-            self.substitute = None
+            self._set_substitute(None)
+
+    def _set_substitute(self, other: Program | None) -> None:
+        self.substitute = other
+        for format in self.schema_formats:
+            format.reset()
 
     def open_engine(self) -> Engine:
         """Return the engine, first creating it on the application's own cluster if there is none."""

@@ -87,6 +87,8 @@ class Format:
     """The parts of a source topic's records that are needed to load a table from it."""
     id_headers: tuple[str, ...] = ()
     """The headers that may hold the id of a value's schema."""
+    generation = 0
+    """Increases whenever the earlier results of `key_encoder` become invalid."""
 
     def __init__(self, name: str, codec: serde.Serde[Value]) -> None:
         self.name, self.codec = name, codec

@@ -67,12 +67,19 @@ class SchemaFormat(Format):
         self.is_typed = getattr(codec.model, "cls", None) is not None
         self.id_headers = () if is_key else (frames.VALUE_HEADER,)
         self._own_topic = f"{application}-{getattr(codec.model, 'label', 'state')}"
+        self._has_warned = False
+        self.reset()
+
+    def reset(self) -> None:
+        """Discard everything that is valid only for one cluster, such as schema ids."""
+        self.generation += 1
         self._bound: dict[str, Bound] = {}
         self._adoptions: dict[str, Adoption] = {}
         self._writers: dict[tuple[int, tuple[int, ...]], Writer] = {}
         """The schemas that the keys of `topic` have been seen with."""
         self._id_places: dict[str, bytes] = {}
-        self._has_warned = False
+        for cached in "_own", "_own_writer":
+            vars(self).pop(cached, None)
 
     @property
     def _registry(self) -> Registry:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import cache
 from typing import TYPE_CHECKING, Any, cast
 
 from streamlog.schemas import frames
@@ -46,7 +45,6 @@ def schema_sink(
         failed: set[int] = set()
         return kept([filled(task, fill, given, rows, node, failed), *others], rows, failed)
 
-    @cache
     def value_encoder(name: str) -> Callable[[Any], Any]:
         if isinstance(format, SchemaFormat) and not format.has_input_subject:
             return format.bound(name).serialize

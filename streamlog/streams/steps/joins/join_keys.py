@@ -36,13 +36,13 @@ class KeyEncoder:
     """Encodes values as the keys of a format. A value that it has no key for keeps its plain form."""
 
     def __init__(self, format: Format) -> None:
-        self._format = format
+        self._format, self._generation = format, format.generation
         self._encode: Callable[[Value], bytes | None] | None = None
 
     def strictly(self, value: Value) -> bytes | None:
         """Encode a value, or raise if the format has no key for it."""
-        if self._encode is None:
-            self._encode = self._format.key_encoder()
+        if self._encode is None or self._generation != self._format.generation:
+            self._encode, self._generation = self._format.key_encoder(), self._format.generation
         return self._encode(value)
 
     def __call__(self, value: Value) -> bytes | None:
