@@ -538,7 +538,7 @@ def _stuck_remote(cluster: Cluster, groups: list[str] | None) -> Iterator[Stuck]
 
 def _stuck_remote_partitions(cluster: Cluster, name: str, members: Sequence[GroupMember]) -> Iterator[Stuck]:
     """Check the partitions of a group. Only this cluster's own consumers reveal subscriptions and positions."""
-    own = _joined_consumers(cluster, name) if members else []
+    own = _started_consumers(cluster, name) if members else []
     readers = {tp: consumer for consumer in own for tp in consumer.assignment}
     owners = {
         tp: f"{member.member_id} of client {member.client_id!r}"
@@ -569,13 +569,13 @@ def _stuck_remote_partitions(cluster: Cluster, name: str, members: Sequence[Grou
                 )
 
 
-def _joined_consumers(cluster: Cluster, group: str) -> list[Consumer]:
+def _started_consumers(cluster: Cluster, group: str) -> list[Consumer]:
     return [
         consumer
         for consumer in consumers_of(cluster)
         if (engine := engine_of(consumer)).config.group_id == group
         and engine.membership is not None
-        and engine.membership.generation >= 0
+        and (engine.membership.generation >= 0 or engine.traffic.last_poll_ms is not None)
     ]
 
 
@@ -583,7 +583,7 @@ def _warn_of_other_members(cluster: Cluster, groups: list[str] | None) -> None:
     """Log once for each group that has members whose subscriptions and positions are unknown."""
     warned = _warned_groups.setdefault(cluster, set())
     for name in sorted(set(cluster.groups if groups is None else groups) - warned):
-        if len(cluster.consumer_group(name).members()) > len(_joined_consumers(cluster, name)):
+        if len(cluster.consumer_group(name).members()) > len(_started_consumers(cluster, name)):
             warned.add(name)
             Logger("streamlog.testing").log(
                 WARNING,
