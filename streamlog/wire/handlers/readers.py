@@ -83,7 +83,7 @@ class ConnectedMember:
 
 
 class TopicLookups:
-    """What the Metadata responses have told one client ID about the topics that do not exist."""
+    """The topics that Metadata responses have reported to one client ID as existing or missing."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
