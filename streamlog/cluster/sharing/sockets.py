@@ -123,7 +123,16 @@ class SocketListener:
             with suppress(OSError):
                 if not self.is_deleted():  # otherwise it may be a newer owner's
                     os.unlink(self._path)
+            with suppress(OSError):
+                self.socket.shutdown(_socket.SHUT_RDWR)  # refuses a peer that has already looked the path up
+            with suppress(OSError):
+                self._disconnect_queued()
             self.socket.close()
+
+    def _disconnect_queued(self) -> None:
+        """End the connections that were not accepted. Closing does not if a child still shares the socket."""
+        while (connection := self.accept()) is not None:
+            connection.close()
 
     def close_in_child(self) -> None:
         _close_inherited(self.socket)

@@ -26,6 +26,7 @@ from streamlog.backends.local.roles import Priority
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import frames, guest, sockets
 from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError, UnsupportedVersionError
+from streamlog.runtime import ThreadedRuntime
 from streamlog.storage.guests import Presence
 from streamlog.version import VERSION
 from tests.waiting import until
@@ -310,3 +311,17 @@ def test_exclusive_cluster_imports_nothing_for_sharing(tmp_path):
         [sys.executable, "-c", program, tmp_path], capture_output=True, text=True, check=True
     )
     assert done.stdout == "[]\n"
+
+
+def test_closing_disconnects_queued_openers_although_a_child_shares_the_socket(tmp_path):
+    transport = sockets.SocketTransport(ThreadedRuntime())
+    listener = transport.listen(str(tmp_path))
+    inherited = os.dup(listener.socket.fileno())  # as in a child that was forked in C
+    queued = [transport.connect(str(tmp_path)) for _ in range(2)]
+    try:
+        listener.close()
+        assert [connection.socket.recv(1) for connection in queued] == [b"", b""]
+    finally:
+        os.close(inherited)
+        for connection in queued:
+            connection.close()
