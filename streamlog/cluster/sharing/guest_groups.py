@@ -76,11 +76,8 @@ class GuestGroups:
         stored = self._stored.group(group_id)
         if stored is None:
             return {}
-        offsets = stored.machine.all_committed()
-        if partitions is None:
-            return offsets
-        check_stable(stored.machine, partitions)
-        return {tp: offsets[tp] for tp in partitions if tp in offsets}
+        check_stable(stored.machine, partitions or ())
+        return stored.machine.current_offsets(partitions, guest.topics)
 
     def wait_until_accepted(self, group_id: str, pending: Pending) -> bool:
         """Wait until the coordinator has answered or parked a request, and return whether it is answered."""
