@@ -473,6 +473,9 @@ class _ProgressCheck:
         if reader is None:
             yield Stuck(group.group_id, why, tp, committed, None, end)
         else:
+            if owner is not None and (consumer := self._consumers.get(owner.member_id)) is not None:
+                engine_of(consumer).commits.make_due()
+                engine_of(consumer).backend.wake()
             why += reader.doubt if committed is None else ""
             yield Stuck(group.group_id, why, tp, committed, reader.position, end, reader.name, reader.error)
 
@@ -487,8 +490,6 @@ class _ProgressCheck:
                 return _Reader(name, None, False, False)
             doubt = SHARED_ID if start.is_shared else ""
             return _Reader(name, position, start.has_started, start.offset == end, doubt=doubt)
-        engine_of(consumer).commits.make_due()
-        engine_of(consumer).backend.wake()
         return _own_reader(consumer, name, tp, end)
 
 

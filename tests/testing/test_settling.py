@@ -155,8 +155,11 @@ def test_consumer_that_started_at_the_end_needs_no_commit(cluster: Cluster) -> N
     send(cluster)
     options = {"auto_offset_reset": "latest", "auto_commit_interval_ms": 600_000}
     group = cluster.consumer_group("billing", ["orders"], **options)
-    with group.consumer() as consumer, polling(consumer):
+    with group.consumer() as consumer:
+        with polling(consumer):
+            settle(cluster)
         settle(cluster)
+        consumer.poll(0)  # this would commit if `settle` had asked for it
         assert group.offsets() == {}
 
 
