@@ -46,6 +46,9 @@ if _TYPE_CHECKING:
     from streamlog.client.cluster.topic import Partition, Topic
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
+    from streamlog.client.queues.job import Job, QueueStatus
+    from streamlog.client.queues.share_consumer import ShareConsumer
+    from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
     from streamlog.columns import Columns
@@ -79,13 +82,17 @@ __all__ = [
     "Columns",
     "Consumer",
     "ConsumerGroup",
+    "Job",
     "OffsetAndMetadata",
     "OffsetAndTimestamp",
     "Partition",
     "Producer",
+    "QueueStatus",
     "Record",
     "RecordMetadata",
     "Report",
+    "ShareConsumer",
+    "ShareGroup",
     "StateStore",
     "Stream",
     "StreamlogError",
@@ -124,9 +131,13 @@ _LAZY_IMPORTS = {
     "Cancellation": "streamlog.client.cancellation",
     "Columns": "streamlog.columns",
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
+    "Job": "streamlog.client.queues.job",
     "Partition": "streamlog.client.cluster.topic",
     "Producer": "streamlog.client.producing.producer",
+    "QueueStatus": "streamlog.client.queues.job",
     "Report": "streamlog.client.report",
+    "ShareConsumer": "streamlog.client.queues.share_consumer",
+    "ShareGroup": "streamlog.client.queues.share_group",
     "StateStore": "streamlog.client.state_store",
     "Topic": "streamlog.client.cluster.topic",
     "connect": "streamlog.backends.connecting",

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend
+    from streamlog.client.queues.backend import ShareGroups
     from streamlog.config import ConsumerConfig, ProducerConfig
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.storage.cleaner_report import CleanerReport
@@ -61,6 +62,8 @@ class Admin(Protocol):
 
     def groups(self) -> list[str]:
         """Return the sorted names of all groups that have members or committed offsets."""
+
+    def share_groups(self) -> ShareGroups: ...
 
     def clean(self) -> CleanerReport: ...
 

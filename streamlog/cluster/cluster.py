@@ -614,6 +614,14 @@ class BrokerCluster:
             timeout_ms = REQUEST_WAIT_MS
         return coordinator_client.call(self, GroupRequest(group_id, event), timeout_ms)
 
+    def call_share(self, request: api.ShareRequest, timeout_ms: int) -> Any:
+        self.check_usable()
+        coordinator_client.ensure_topic(self, api.ShareRequest)
+        try:
+            return coordinator_client.call(self, request, timeout_ms)
+        except ClosedError as error:  # only the coordinator may have stopped
+            raise coordinator_client.not_available(self, api.ShareRequest, request.name, error) from error
+
     @property
     def coordinator(self) -> GroupCoordinatorClient:
         """A client for the group coordinators."""

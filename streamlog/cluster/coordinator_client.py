@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.requests.api import CoordinatorRequest, CreateTopic, InitProducerId, TransactionRequest
@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.deliveries import Leaders
 
+T = TypeVar("T")
 TOPIC_CONFIG: Final = {"cleanup.policy": "compact", "retention.ms": "-1"}
 COORDINATOR_RETRY_MS: Final = 10
 """The retry backoff when a coordinator is moving or is still completing the previous transaction."""
@@ -134,15 +135,14 @@ def call_transaction(
     )
 
 
-def retry_coordinator(cluster: Leaders, send: Callable[[int], Any], timeout_ms: int) -> tuple[int, int]:
+def retry_coordinator(cluster: Leaders, send: Callable[[int], T], timeout_ms: int) -> T:
     """Call `send` with the time that is left until it succeeds or fails with an error that is final."""
     clock, left_ms = cluster.runtime.clock, timeout_ms
     deadline_ms = clock.monotonic_ms() + timeout_ms
     waiter = None
     while True:
         try:
-            answer: tuple[int, int] = send(left_ms)
-            return answer
+            return send(left_ms)
         except StreamlogError as error:
             if not error.retriable or clock.monotonic_ms() >= deadline_ms:
                 raise

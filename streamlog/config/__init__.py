@@ -44,6 +44,22 @@ _MS = Integer(0, INT32_MAX)
 _MS_LONG = Integer(0)
 _COUNT = Integer(1, INT32_MAX)
 _BYTES = Integer(0, INT32_MAX)
+OFFSET_RESET = Choice(
+    ("earliest", "latest", "none"),
+    suggestions={
+        "beginning": "earliest",
+        "smallest": "earliest",
+        "end": "latest",
+        "largest": "latest",
+        "": "none",
+    },
+    pattern=r"by_duration:P(?=\d|T\d)(\d+D)?(T(?=\d)(\d+H)?(\d+M)?(\d+(\.\d+)?S)?)?",
+    pattern_shown='"by_duration:PT1H"',
+)
+ISOLATION_LEVEL = Choice(
+    ("read_uncommitted", "read_committed"),
+    suggestions={"0": "read_uncommitted", "1": "read_committed"},
+)
 
 _CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
 _LEVELS = {"gzip": (-1, 9), "lz4": (-1, 22)}  # zstd accepts the full range; other codecs ignore the level
@@ -321,18 +337,7 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
     ] = None
     auto_offset_reset: Annotated[
         str,
-        Choice(
-            ("earliest", "latest", "none"),
-            suggestions={
-                "beginning": "earliest",
-                "smallest": "earliest",
-                "end": "latest",
-                "largest": "latest",
-                "": "none",
-            },
-            pattern=r"by_duration:P(?=\d|T\d)(\d+D)?(T(?=\d)(\d+H)?(\d+M)?(\d+(\.\d+)?S)?)?",
-            pattern_shown='"by_duration:PT1H"',
-        ),
+        OFFSET_RESET,
         "Where to start if there is no committed offset or it is out of range: at the start of the log, "
         'at its end, or a given duration ago. "none" raises an error. Kafka\'s default is "latest", which '
         "would skip records that the program has just written.",
@@ -360,10 +365,7 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
     check_crcs: Annotated[bool, Flag(), "Verify each batch's CRC-32C before decoding it."] = True
     isolation_level: Annotated[
         str,
-        Choice(
-            ("read_uncommitted", "read_committed"),
-            suggestions={"0": "read_uncommitted", "1": "read_committed"},
-        ),
+        ISOLATION_LEVEL,
         '"read_committed" hides the records of open and aborted transactions.',
     ] = "read_uncommitted"
     partition_assignment_strategy: Annotated[
@@ -432,16 +434,11 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
         return self
 
 
-_ROLES: Mapping[str, type[Role]] = {
-    role.ROLE: role for role in (ClusterConfig, TopicConfig, ProducerConfig, ConsumerConfig)
-}
-
-
 def describe(role: str) -> list[Option]:
     """List the available options.
 
     Args:
-        role: `"cluster"`, `"topic"`, `"producer"` or `"consumer"`.
+        role: `"cluster"`, `"topic"`, `"producer"`, `"consumer"`, `"share group"` or `"share consumer"`.
 
     Returns:
         The options, in order of declaration.
@@ -455,14 +452,18 @@ def describe(role: str) -> list[Option]:
             print(option.name, option.default, option.doc)
         ```
     """
-    if role not in _ROLES:
-        near = closest(role, _ROLES)
+    from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+
+    kinds = ClusterConfig, TopicConfig, ProducerConfig, ConsumerConfig, ShareGroupConfig, ShareConsumerConfig
+    roles: dict[str, type[Role]] = {kind.ROLE: kind for kind in kinds}
+    if role not in roles:
+        near = closest(role, roles)
         raise ConfigError(
-            f"unknown role {role!r}; valid roles: {', '.join(_ROLES)}"
+            f"unknown role {role!r}; valid roles: {', '.join(roles)}"
             + (f"; did you mean {near!r}?" if near else ""),
             option="role",
             value=role,
-            allowed=", ".join(_ROLES),
+            allowed=", ".join(roles),
             suggestion=near,
         )
-    return _ROLES[role].options()
+    return roles[role].options()

@@ -135,6 +135,10 @@ class CommitFailedError(StreamlogError, RuntimeError):
     """The commit failed because the group rebalanced without this consumer."""
 
 
+class JobFailedError(StreamlogError):
+    """The error in the dead letter of a job that ended without an exception, as when its lock expired."""
+
+
 class LogTruncationError(OffsetOutOfRangeError):
     """An unclean leader election removed records that this consumer had already read (KIP-320).
 
@@ -330,6 +334,7 @@ __all__ = [
     "InvalidTransactionTimeoutError",
     "InvalidTxnStateError",
     "InvalidUpdateVersionError",
+    "JobFailedError",
     "KafkaStorageError",
     "LeaderNotAvailableError",
     "ListenerError",

@@ -31,6 +31,7 @@ class GuestFile(msgspec.Struct, omit_defaults=True):
     """The `sync` and the options of a program that an owner has admitted."""
     has_handlers: bool | None = None
     groups: list[str] = []
+    share_groups: list[str] = []
     transactional_ids: dict[str, int] = {}
     """The wall-clock time at which it last took each id, in nanoseconds."""
 
@@ -44,6 +45,7 @@ class Presence:
         self._path = _path(location, incarnation)
         self._lock = FileLock(_path(location, f".{incarnation}"))
         self._groups: set[str] = set()
+        self._share_groups: set[str] = set()
         self._has_claims = False
         self._location, self._priority = location, priority
         self._create(msgspec.json.encode(GuestFile(pid=os.getpid(), priority=priority)))
@@ -85,6 +87,13 @@ class Presence:
             self._has_claims = True
             self._append(GuestFile(groups=[group_id]))
             self._groups.add(group_id)
+
+    def claim_share_group(self, group_id: str) -> None:
+        """Record a share group before joining it."""
+        if group_id not in self._share_groups:
+            self._has_claims = True
+            self._append(GuestFile(share_groups=[group_id]))
+            self._share_groups.add(group_id)
 
     def claim_transactional_id(self, transactional_id: str, wall_ns: int) -> None:
         """Record a transactional id before taking it."""
@@ -148,6 +157,7 @@ def read_guest(location: str, incarnation: str) -> GuestFile:
             if getattr(facts, name) is not None:
                 setattr(guest, name, getattr(facts, name))
         guest.groups += facts.groups
+        guest.share_groups += facts.share_groups
         guest.transactional_ids.update(facts.transactional_ids)
     return guest
 

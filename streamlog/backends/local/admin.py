@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.listening import Listener
+    from streamlog.client.queues.backend import ShareGroups
     from streamlog.cluster.readonly.reader import ClusterReader
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.storage.cleaner_report import CleanerReport
@@ -69,6 +70,11 @@ class DirectoryAdmin:
     def groups(self) -> list[str]:
         groups = self._backend.coordinator.groups()
         return [hosted.group_id for hosted in groups if not hosted.machine.is_vacant]
+
+    def share_groups(self) -> ShareGroups:
+        from streamlog.backends.local.share_groups import LocalShareGroups
+
+        return LocalShareGroups(self._backend)
 
     def backup(self, path: Path) -> None:
         self._backend.backup(path)

@@ -3,7 +3,7 @@
     request --name hashes to a partition--> that name's machine decides --> records --> applied, answered
 
 Each group and each transactional id has its own state machine ("machine" for short), which runs on the broker
-that leads its partition. To add a third kind of coordinator, such as for share groups or a catalog, write:
+that leads its partition. To add another kind of coordinator, write:
 
  1. A `core.machine.Machine`, in which `handle` returns a decision, `apply` applies it and `replay` loads a
     record.
@@ -26,6 +26,7 @@ other partitions itself, as `transaction_coordinator` does when a transaction en
 | `coordinator`, `coordinator_shard`, `deadlines` | code shared by all coordinators |
 | `group_coordinator`, `hosted_group`, `offset_commits` | groups |
 | `transaction_coordinator`, `marker_sender` | transactional ids |
+| `share_coordinator` | share groups |
 
 The client side is in `streamlog.cluster`: `coordinator_client` and `group_coordinator_client` find the
 coordinator and send requests, and `heartbeats` is the heartbeat thread for in-process group members.

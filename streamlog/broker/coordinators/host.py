@@ -14,8 +14,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
-from streamlog.broker.requests.api import GroupRequest, TransactionRequest
-from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC
+from streamlog.broker.requests.api import GroupRequest, ShareRequest, TransactionRequest
+from streamlog.core.cluster.cluster_image import (
+    CONSUMER_OFFSETS_TOPIC,
+    SHARE_STATE_TOPIC,
+    TRANSACTION_STATE_TOPIC,
+)
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
@@ -56,6 +60,14 @@ def _transactions(broker: Broker) -> Coordinator:
     return TransactionCoordinator(broker)
 
 
+def _share_groups(broker: Broker) -> Coordinator:
+    from streamlog.broker.coordinators.share_coordinator import ShareCoordinator
+
+    return ShareCoordinator(broker)
+
+
+SHARE_STATE_PARTITIONS: Final = 8
+
 COORDINATORS: Final[dict[type, Registration]] = {
     TransactionRequest: Registration(
         TRANSACTION_STATE_TOPIC,
@@ -66,6 +78,9 @@ COORDINATORS: Final[dict[type, Registration]] = {
     ),
     GroupRequest: Registration(
         CONSUMER_OFFSETS_TOPIC, _groups, lambda config: config.offsets_topic_num_partitions, "group_id"
+    ),
+    ShareRequest: Registration(
+        SHARE_STATE_TOPIC, _share_groups, lambda _: SHARE_STATE_PARTITIONS, "group_id"
     ),
 }
 """The registered coordinators, by request type."""

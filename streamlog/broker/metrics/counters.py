@@ -40,6 +40,8 @@ _KAFKA_NAMES: Final = {
     "SyncGroup": "SyncGroup",
     "Heartbeat": "Heartbeat",
     "ConsumerGroupHeartbeat": "ConsumerGroupHeartbeat",
+    "ShareGroupHeartbeat": "ShareGroupHeartbeat",
+    "ShareFetch": "ShareFetch",
     "LeaveGroup": "LeaveGroup",
     "OffsetCommit": "OffsetCommit",
     "OffsetDelete": "OffsetDelete",

@@ -183,3 +183,7 @@ class GroupRequest(CoordinatorRequest, frozen=True):
 
 class TransactionRequest(CoordinatorRequest, frozen=True):
     """An event from `core.transaction.transaction_events` for one transactional id."""
+
+
+class ShareRequest(CoordinatorRequest, frozen=True):
+    """An event from `core.share.share_events` for one share group."""

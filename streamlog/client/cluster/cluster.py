@@ -20,6 +20,7 @@ from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.schemas import HasSchemas
+from streamlog.client.cluster.share_groups import HasShareGroups
 from streamlog.client.cluster.sql import HasSql
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.consuming.consumer import Consumer, consumer_handle, engine_of
@@ -54,7 +55,14 @@ if TYPE_CHECKING:
 
 
 class Cluster(
-    SuggestsNames, ListenerMixin, MonitoringMixin, InspectingMixin, HasSchemas, HasSql, HasConnectors
+    SuggestsNames,
+    ListenerMixin,
+    MonitoringMixin,
+    InspectingMixin,
+    HasSchemas,
+    HasSql,
+    HasConnectors,
+    HasShareGroups,
 ):
     """An open cluster, which manages topics and creates producers and consumers.
 

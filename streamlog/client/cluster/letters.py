@@ -20,7 +20,7 @@ from streamlog.client.cluster.flow_registry import Component, publish
 from streamlog.client.cluster.internals import backend_of, is_embedded, runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import original_of
-from streamlog.client.groups.worker import Worker, current_worker
+from streamlog.client.groups.worker import RecordSource, current_worker
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.record import NO_TIMESTAMP, Headers, Record
@@ -150,7 +150,7 @@ class DeadLetters(LetterTopic):
         self._lock = new_lock()
         self._producer: Producer | None = None
 
-    def letter(self, record: Record, error: Exception, worker: Worker | None) -> Record:
+    def letter(self, record: Record, error: Exception, worker: RecordSource | None) -> Record:
         """Return the dead letter for a record, with the key and value as they are stored.
 
         `worker` has polled the record. It is None in a poll loop of the application's own.
@@ -179,16 +179,25 @@ class DeadLetters(LetterTopic):
             return None
         return found[0] if found and found[0].offset == record.offset else None
 
-    def write(self, record: Record, error: Exception, worker: Worker | None = None) -> None:
+    def write(self, record: Record, error: Exception, worker: RecordSource | None = None) -> None:
         """Write the dead letter for a record, and wait until it is acknowledged."""
-        letter = self.letter(record, error, worker or current_worker.get())
+        self.write_all([(record, error)], worker or current_worker.get())
+
+    def write_all(self, failed: Iterable[tuple[Record, Exception]], worker: RecordSource | None) -> None:
+        """Write the dead letters for several records, and wait until they are acknowledged."""
+        letters = [self.letter(record, error, worker) for record, error in failed]
         with self._lock:
             if self._producer is None:
                 self._producer = self._cluster.producer(max_request_size=LETTER_BYTES_MAX)
             producer = self._producer
-        producer.send(
-            self.topic, letter.value, letter.key, headers=letter.headers, timestamp=letter.timestamp
-        ).result()
+        sends = [
+            producer.send(
+                self.topic, letter.value, letter.key, headers=letter.headers, timestamp=letter.timestamp
+            )
+            for letter in letters
+        ]
+        for sent in sends:
+            sent.result()
 
     def close(self) -> None:
         """Close the producer, if one was needed."""

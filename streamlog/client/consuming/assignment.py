@@ -54,7 +54,7 @@ def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
     return names
 
 
-def _warn_of_missing(names: list[str]) -> None:
+def warn_of_missing(names: list[str]) -> None:
     """Log Kafka's UNKNOWN_TOPIC_OR_PARTITION warning: the topic is misspelled or not created yet."""
     if names:
         Logger("streamlog.consumer").log(
@@ -151,7 +151,7 @@ class Assignment:
                 for name in wanted:
                     engine.cluster.topic_for_client(name)
             else:
-                _warn_of_missing([name for name in wanted if name not in engine.cluster.topics])
+                warn_of_missing([name for name in wanted if name not in engine.cluster.topics])
             self.pattern, self.topics = None, tuple(sorted(set(wanted)))
         else:
             self.pattern, self.topics = wanted, ()

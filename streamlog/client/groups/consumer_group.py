@@ -35,8 +35,8 @@ Position = str | int | Mapping[TopicPartition, int]
 SINK_PREFIX: Final = "connect-"
 RESET: Final = "streamlog.reset"
 """The metadata of a sink's offsets after `reset_offsets`. A sink that stores its own positions adopts those."""
-_runs: WeakKeyDictionary[Backend, dict[str, dict[Run, None]]] = WeakKeyDictionary()
-"""The active runs by group id, so that `stop` also ends runs started through another `ConsumerGroup`."""
+_runs: WeakKeyDictionary[Backend, dict[tuple[type, str], dict[Run, None]]] = WeakKeyDictionary()
+"""The active runs by kind of group and id, so that `stop` also ends those started through another object."""
 
 
 class GroupMember(msgspec.Struct, frozen=True):
@@ -55,7 +55,46 @@ class GroupMember(msgspec.Struct, frozen=True):
     assignment: tuple[TopicPartition, ...]
 
 
-class ConsumerGroup:
+class HandlerGroup:
+    """The base of the groups that can run a handler."""
+
+    def __init__(self, backend: Backend, group_id: str) -> None:
+        self.group_id = group_id
+        self._backend = backend
+        self._runs = _runs.setdefault(backend, {}).setdefault((type(self), group_id), {})
+        self._recorder: HandlerRecorder | None = None
+
+    def report(self) -> Report:
+        """Report the performance of the current or most recent `run` or `process` with this object.
+
+        The report covers the committed work, even if the run ended with Ctrl-C or an error.
+
+        Returns:
+            The throughput and latency of the run.
+
+        Raises:
+            IllegalStateError: No run has been started.
+        """
+        if self._recorder is None:
+            raise IllegalStateError(
+                f"group {self.group_id!r} has no report because it has not been run; call report() on the "
+                "object that was used for run() or process()"
+            )
+        return self._recorder.report()
+
+    def stop(self) -> None:
+        """Stop all active `run` and `Cluster.process` calls of this group in this process.
+
+        Any thread may call this. Records that are being handled are completed and committed.
+
+        Runs that start later are not affected. If a signal such as SIGTERM can arrive before `run` has
+        started, raise an exception from the signal handler instead of calling this method.
+        """
+        for run in list(self._runs):
+            run.stop()
+
+
+class ConsumerGroup(HandlerGroup):
     """A named group of consumers that share the partitions of its topics.
 
     Get one from `Cluster.consumer_group`. Use it to create members, run a handler, monitor lag or reset
@@ -86,17 +125,14 @@ class ConsumerGroup:
         open_outputs: Callable[[str, list[str], str | None, str | None], DeadLetters | None] | None = None,
         on_delete: Callable[[], bool] = lambda: False,
     ) -> None:
+        super().__init__(backend, group_id)
         self._on_delete = on_delete
         self._open_outputs = open_outputs
         self._on_reset = on_reset
-        self.group_id = group_id
         self.config = config
-        self._backend = backend
         self._topics = topics
         self._make_consumer = make_consumer
         self._offsets = GroupOffsets(backend, group_id, config)
-        self._runs = _runs.setdefault(backend, {}).setdefault(group_id, {})
-        self._recorder: HandlerRecorder | None = None
 
     def __repr__(self) -> str:
         if self._backend.closed:
@@ -360,35 +396,6 @@ class ConsumerGroup:
 
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
         return execute_run(self, GroupRun(self._backend, self, handler, workers, policy, options))
-
-    def report(self) -> Report:
-        """Report the performance of the current or most recent `run` or `process` with this object.
-
-        The report covers the committed work, even if the run ended with Ctrl-C or an error.
-
-        Returns:
-            The throughput and latency of the run.
-
-        Raises:
-            IllegalStateError: No run has been started.
-        """
-        if self._recorder is None:
-            raise IllegalStateError(
-                f"group {self.group_id!r} has no report because it has not been run; call report() on the "
-                "object that was used for run() or process()"
-            )
-        return self._recorder.report()
-
-    def stop(self) -> None:
-        """Stop all active `run` and `Cluster.process` calls of this group in this process.
-
-        Any thread may call this. Records that are being handled are completed and committed.
-
-        Runs that start later are not affected. If a signal such as SIGTERM can arrive before `run` has
-        started, raise an exception from the signal handler instead of calling this method.
-        """
-        for run in list(self._runs):
-            run.stop()
 
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:

@@ -44,13 +44,13 @@ class ErrorPolicy:
                 allowed="'raise', 'skip' or a callable",
             )
         if isinstance(retries, bool) or not isinstance(retries, int) or retries < 0:
-            _reject("retries", retries, "an integer >= 0")
+            reject_argument("retries", retries, "an integer >= 0")
         if dead_letters is not None:
             if not isinstance(dead_letters, str):
-                _reject("dead_letters", dead_letters, "the name of a topic")
+                reject_argument("dead_letters", dead_letters, "the name of a topic")
             validate_topic_name(dead_letters)
         self.on_error, self.retries, self.dead_letters = on_error, retries, dead_letters
-        self._backoff_ms = _backoff_ms(backoff)
+        self._backoff_ms = delay_ms_of(backoff, "backoff")
 
     def raises(self, error: Exception) -> bool:
         """Return whether an error ends the run, once its record has no retries left."""
@@ -58,21 +58,24 @@ class ErrorPolicy:
 
     def delays_ms(self) -> Iterator[int]:
         """Yield the delay before each retry."""
-        delay_ms = self._backoff_ms
-        for _ in range(self.retries):
-            yield delay_ms
-            delay_ms = max(delay_ms, min(2 * delay_ms, BACKOFF_MS_MAX))
+        return map(self.delay_ms, range(1, self.retries + 1))
+
+    def delay_ms(self, failures: int) -> int:
+        """Return the delay after a number of failed attempts."""
+        doublings = min(failures - 1, BACKOFF_MS_MAX.bit_length())
+        return max(self._backoff_ms, min(self._backoff_ms << doublings, BACKOFF_MS_MAX))
 
 
-def _backoff_ms(backoff: object) -> int:
-    if isinstance(backoff, (int, float)) and not isinstance(backoff, bool):
-        if not 0 <= backoff <= BACKOFF_SECONDS_LIMIT:
-            _reject("backoff", backoff, f"0 to {BACKOFF_SECONDS_LIMIT} seconds")
-        return round(backoff * 1000)
-    return duration_ms(backoff, "backoff")
+def delay_ms_of(delay: object, option: str) -> int:
+    """Convert the delay before a retry, given as seconds, a `timedelta` or a string."""
+    if isinstance(delay, (int, float)) and not isinstance(delay, bool):
+        if not 0 <= delay <= BACKOFF_SECONDS_LIMIT:
+            reject_argument(option, delay, f"0 to {BACKOFF_SECONDS_LIMIT} seconds")
+        return round(delay * 1000)
+    return duration_ms(delay, option)
 
 
-def _reject(option: str, value: object, allowed: str) -> NoReturn:
+def reject_argument(option: str, value: object, allowed: str) -> NoReturn:
     raise ConfigError(
         f"invalid {option}={value!r:.80}: expected {allowed}", option=option, value=value, allowed=allowed
     )

@@ -78,7 +78,7 @@ class GroupRun(Run):
     def _run_workers(self) -> None:
         try:
             for options in self.member_options(self._options):
-                self._consumers[self.group.consumer(**options)] = options
+                self._consumers[self._new_member(options)] = options
         except BaseException:
             for consumer in self._consumers:
                 consumer.close()
@@ -95,6 +95,9 @@ class GroupRun(Run):
             self._wait_for(members, tasks)
         if self._first_error is not None:
             raise self._first_error
+
+    def _new_member(self, options: Mapping[str, Any]) -> Consumer:
+        return self.group.consumer(**options)
 
     def _begin(self, members: tuple[Consumer, ...], tasks: list[Task]) -> None:
         for number, consumer in enumerate(members):

@@ -20,7 +20,7 @@ from contextvars import ContextVar
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
 
@@ -55,7 +55,17 @@ EXPULSIONS_MAX: Final = 3
 
 T = TypeVar("T")
 
-current_worker: Final[ContextVar[Worker | None]] = ContextVar("streamlog.current_worker", default=None)
+
+class RecordSource(Protocol):
+    """The group member that has read a record, as far as its dead letter is concerned."""
+
+    group_id: str
+
+    def stored(self, record: Record) -> Record:
+        """Return the record with its key and value as they are stored."""
+
+
+current_worker: Final[ContextVar[RecordSource | None]] = ContextVar("streamlog.current_worker", default=None)
 """The worker that is running in this context, for dead letters that an `on_error` function writes."""
 
 

@@ -12,9 +12,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.requests import api
-from streamlog.cluster import coordinator_client
+from streamlog.cluster import coordinator_client, share_groups
 from streamlog.cluster.dynamic_config import alter_config
 from streamlog.core.cluster.topic_changes import check_topic_id
 from streamlog.errors import (
@@ -98,8 +99,10 @@ def _delete_records(
     return brokers.delete_records(name, number, offset)
 
 
-def _ensure_topic(brokers: BrokerCluster, _: bool, is_for_groups: bool) -> None:
-    coordinator_client.ensure_topic(brokers, api.GroupRequest if is_for_groups else api.TransactionRequest)
+def _ensure_topic(brokers: BrokerCluster, _: bool, topic: str) -> None:
+    for kind, registration in COORDINATORS.items():
+        if registration.topic == topic:
+            coordinator_client.ensure_topic(brokers, kind)
 
 
 def _high_watermarks(brokers: BrokerCluster, _: bool, keys: list[Any]) -> list[tuple[int, int, int]]:
@@ -186,10 +189,11 @@ CALLS: Final = {
     "create_partitions": _Known(_create_partitions, tuple[str, str, Any]),
     "alter_topic": _Known(_alter_topic, tuple[str, str, _Changes]),
     "delete_records": _Known(_delete_records, tuple[str, str, int, int]),
-    "ensure_topic": _Known(_ensure_topic, tuple[bool]),
+    "ensure_topic": _Known(_ensure_topic, tuple[str]),
     "high_watermarks": _Known(_high_watermarks, tuple[list[TopicPartition]], only_reads=True),
     "group": _Known(_group, tuple[str], only_reads=True),
     "groups": _Known(_groups),
+    "share_groups": _Known(lambda brokers, _: share_groups.group_names(brokers)),
     "committed": _Known(_committed, tuple[str, list[TopicPartition] | None], only_reads=True),
     "add_broker": _Known(_add_broker, tuple[int]),
     "reassign": _Known(_reassign, tuple[str, str, dict[Any, list[Any] | None]]),

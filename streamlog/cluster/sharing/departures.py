@@ -16,10 +16,11 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Tick, wait_until_processed
-from streamlog.cluster import coordinator_client
+from streamlog.cluster import coordinator_client, share_groups
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.core.group.group_events import LeaveGroup, LeavingMember
 from streamlog.core.group.group_records import client_host_of
+from streamlog.core.share.share_events import EndProcess
 from streamlog.errors import StreamlogError
 from streamlog.storage import guests
 
@@ -81,10 +82,12 @@ class Departures:
         brokers = self._brokers
         for broker in brokers.brokers:
             broker.environment.release_stale_readers()
-            if guest.groups or guest.transactional_ids:
+            if guest.groups or guest.share_groups or guest.transactional_ids:
                 wait_until_processed(broker, [broker.post(Tick())])  # its last requests may still be queued
         for transactional_id in guest.transactional_ids:
             self._abort(transactional_id, guest.incarnation)
+        for group_id in guest.share_groups:
+            share_groups.call(brokers, group_id, EndProcess(guest.incarnation))
         client_host = client_host_of(guest.incarnation)
         for group_id in guest.groups:
             hosted = brokers.coordinator.group(group_id)

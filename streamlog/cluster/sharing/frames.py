@@ -17,9 +17,11 @@ from streamlog import errors
 from streamlog.broker.requests import api
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_state import GroupView
+from streamlog.core.share import share_events
+from streamlog.core.share.share_state import ShareSettings
 from streamlog.errors import InvalidRequestError, StreamlogError, UnknownServerError
 
-PROTOCOL: Final = 2
+PROTOCOL: Final = 3
 FRAME_BYTES_MAX: Final = 1 << 30
 FIRST_FRAME_BYTES_MAX: Final = 1 << 20
 """The limit for a connection that has not been admitted as a guest."""
@@ -245,7 +247,14 @@ _GROUP_REPLIES: Final[dict[type, Any]] = {
 _TRANSACTION_REPLIES: Final[dict[type, Any]] = dict.fromkeys(
     (api.InitProducerId, api.AddPartitions, api.EndTxn), tuple[int, int] | None
 )
-_REPLIES: Final = {**_GROUP_REPLIES, **_TRANSACTION_REPLIES}
+_SHARE_REPLIES: Final[dict[type, Any]] = {
+    share_events.ShareFetch: share_events.ShareFetchReply,
+    share_events.ConfigureShareGroup: ShareSettings,
+    share_events.StartTopics: None,
+    share_events.DeleteShareGroup: None,
+    share_events.DescribeShareGroup: share_events.ShareGroupView,
+}
+_REPLIES: Final = {**_GROUP_REPLIES, **_TRANSACTION_REPLIES, **_SHARE_REPLIES}
 _EVENTS: Final = {kind.__name__: kind for kind in _REPLIES}
 _SUBSETS: Final[dict[type, type]] = {api.EndTxn: _EndTxn, events.TxnOffsetCommit: _TxnOffsetCommit}
 
@@ -263,6 +272,8 @@ def request_of(frame: Coordinate) -> api.CoordinatorRequest:
     event = decode_value(frame.event, _SUBSETS.get(kind, kind))
     if kind in _SUBSETS:
         event = kind(**msgspec.structs.asdict(event))
+    if kind in _SHARE_REPLIES:
+        return api.ShareRequest(frame.name, event)
     return (api.GroupRequest if kind in _GROUP_REPLIES else api.TransactionRequest)(frame.name, event)
 
 

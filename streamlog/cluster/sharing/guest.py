@@ -31,6 +31,7 @@ from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode
 from streamlog.cluster.sharing.link import Link
 from streamlog.cluster.sharing.terms import config_of
 from streamlog.core.group.group_events import JoinGroup, OffsetCommit
+from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
     ClosedError,
     CoordinatorNotAvailableError,
@@ -383,7 +384,7 @@ class Guest(GuestReader):
         """Create the internal topic for a kind of coordinator, if it does not exist yet."""
         if kind not in self._internal_topics:
             if COORDINATORS[kind].topic not in self.topics:
-                self.change("ensure_topic", kind is api.GroupRequest)
+                self.change("ensure_topic", COORDINATORS[kind].topic)
             self._internal_topics.add(kind)
 
     # -- groups ----------------------------------------------------------------------------------------------
@@ -405,3 +406,10 @@ class Guest(GuestReader):
         return self.request(
             api.GroupRequest(group_id, event), REQUEST_WAIT_MS if timeout_ms is None else timeout_ms
         )
+
+    def call_share(self, request: api.ShareRequest, timeout_ms: int) -> Any:
+        self.check_usable()
+        self.ensure_topic(api.ShareRequest)
+        if type(request.event) is ShareFetch:
+            self.presence.claim_share_group(request.name)
+        return self.request(request, timeout_ms)

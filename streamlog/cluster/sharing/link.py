@@ -527,7 +527,7 @@ def _is_abandoned(pending: Pending) -> bool:
 
 
 def _deletes_group(request: object) -> bool:
-    return isinstance(request, api.GroupRequest) and type(request.event).__name__ == "DeleteGroup"
+    return type(getattr(request, "event", None)).__name__ in ("DeleteGroup", "DeleteShareGroup")
 
 
 def _in_doubt(produced: api.Produced) -> api.Produced:

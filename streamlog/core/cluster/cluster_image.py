@@ -54,8 +54,9 @@ CLUSTER_DEFAULT: Final = ""
 
 CONSUMER_OFFSETS_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
+SHARE_STATE_TOPIC: Final = "__share_group_state"
 INTERNAL_TOPICS: Final = frozenset(
-    {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state", "__cluster_metadata"}
+    {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC, "__cluster_metadata"}
 )
 FLOW_TOPIC: Final = "_streamlog_flow"
 """The topic behind `Cluster.flow`. Clients create and write it, but it is hidden like an internal topic."""

@@ -21,7 +21,7 @@ Invariants (in addition to those of `GroupState.check`):
     transaction are *held*: they take effect only when the transaction commits.
 
 Sources: Kafka GroupCoordinatorShard, ClassicGroup, OffsetMetadataManager.
-Not implemented: share groups. A machine does not delete itself: its host, the coordinator, drops
+A machine does not delete itself: its host, the coordinator, drops
 one that is Dead or `is_vacant`, and creates a new one on demand.
 """
 

@@ -1,0 +1,146 @@
+"""The `ShareGroups` of a cluster directory, for its owner, its guests and its readers."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
+
+from streamlog.backends.local.share_logs import read_block
+from streamlog.backends.local.share_membership import LocalShareMembership
+from streamlog.broker.partitions.reading import end_for, settled_view_of
+from streamlog.client.queues.job import QueueStatus
+from streamlog.client.retrying import retried
+from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.readonly.share_groups import stored_share_groups
+from streamlog.cluster.share_groups import call, group_names, start_event
+from streamlog.config.share_config import ShareGroupConfig
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
+from streamlog.core.share import share_events as events
+from streamlog.core.share.share_state import ShareSettings
+from streamlog.errors import OffsetOutOfRangeError
+from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.cluster.readonly.reader import ClusterReader
+    from streamlog.cluster.share_groups import Brokers
+    from streamlog.cluster.sharing.guest import Guest
+    from streamlog.config.share_config import ShareConsumerConfig
+
+COUNTED_BYTES: Final = 1024 * 1024
+"""The part of a partition's backlog in which records are counted, rather than offsets."""
+_UNUSED: Final = events.ShareGroupView(ShareSettings(), 0, {}, {})
+
+
+class LocalShareGroups:
+    """Implements `ShareGroups`."""
+
+    members_take_turns = True
+
+    def __init__(self, backend: BrokerCluster | ClusterReader) -> None:
+        self._backend = backend
+
+    @property
+    def _brokers(self) -> Brokers:
+        self._backend.check_may_write("using a share group")
+        return cast("Brokers", self._backend)
+
+    @retried
+    def names(self) -> list[str]:
+        backend = self._backend
+        if SHARE_STATE_TOPIC not in backend.topics:
+            return []
+        if isinstance(backend, BrokerCluster):
+            return group_names(backend)
+        if backend.directory.read_only:
+            return [name for name, view in stored_share_groups(backend).items() if view.exists]
+        names: list[str] = cast("Guest", backend).call("share_groups", returns=list[str])
+        return names
+
+    def describe(self, group_id: str) -> events.ShareGroupView:
+        backend = self._backend
+        if SHARE_STATE_TOPIC not in backend.topics:
+            return _UNUSED
+        if backend.directory.read_only:
+            return stored_share_groups(cast("ClusterReader", backend)).get(group_id, _UNUSED)
+        view: events.ShareGroupView = call(self._brokers, group_id, events.DescribeShareGroup())
+        return view
+
+    @retried
+    def declare(
+        self,
+        group_id: str,
+        topics: tuple[str, ...],
+        changes: Mapping[str, str | None],
+        defaults: Mapping[str, str],
+    ) -> None:
+        settings = call(self._brokers, group_id, events.ConfigureShareGroup(dict(changes), dict(defaults)))
+        if (start := start_event(self._brokers, settings, topics)) is not None:
+            call(self._brokers, group_id, start)
+
+    def config(self, group_id: str) -> ShareGroupConfig:
+        return ShareGroupConfig().with_stored(self.describe(group_id).settings.options)
+
+    def topics(self, group_id: str) -> list[str]:
+        return list(self.describe(group_id).settings.topics)
+
+    def offsets(self, group_id: str) -> dict[TopicPartition, int]:
+        return {
+            tp: progress.start_offset
+            for tp, progress in self._progress(self.describe(group_id), None).items()
+        }
+
+    def _progress(
+        self, view: events.ShareGroupView, topics: tuple[str, ...] | None
+    ) -> dict[TopicPartition, events.SharePartitionView]:
+        """Return the progress in every partition, including those that no member has seen yet."""
+        found = {}
+        for image in filter(None, map(self._backend.topics.get, topics or view.settings.topics)):
+            unread = events.SharePartitionView(image.topic_id, 0, 0, 0, 0, 0, 0)
+            for number in range(len(image.partitions)):
+                known = view.partitions.get(tp := TopicPartition(image.name, number), unread)
+                found[tp] = known if known.topic_id == image.topic_id else unread
+        return found
+
+    @retried
+    def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
+        view = self.describe(group_id)
+        level = ShareGroupConfig().with_stored(view.settings.options).isolation_level
+        partitions = self._progress(view, topics)
+        backlogs = [self._backlog(tp, progress, level) for tp, progress in partitions.items()]
+        oldest_ms = min([timestamp for _, timestamp in backlogs if timestamp >= 0], default=None)
+        return QueueStatus(
+            waiting=sum(count for count, _ in backlogs),
+            running=sum(progress.running for progress in partitions.values()),
+            delayed=sum(progress.delayed for progress in partitions.values()),
+            dead=sum(progress.dead for progress in partitions.values()),
+            oldest_age=None
+            if oldest_ms is None
+            else max(0, self._backend.runtime.clock.wall_ms() - oldest_ms) / 1000,
+            members=len(view.members),
+        )
+
+    def _backlog(
+        self, tp: TopicPartition, progress: events.SharePartitionView, level: str
+    ) -> tuple[int, int]:
+        """Return the number of waiting jobs, and the timestamp of the first unfinished one or -1."""
+        partition = self._backend.partition(*tp)
+        view = settled_view_of(partition)
+        start, offset = (
+            max(view.log_start_offset, own) for own in (progress.start_offset, progress.next_offset)
+        )
+        count, timestamp = progress.released, -1
+        with suppress(OffsetOutOfRangeError):  # records were deleted just now
+            unfinished = read_block(self._backend, partition, start, level, 1)[0] if start < offset else []
+            records, offset = read_block(self._backend, partition, offset, level, COUNTED_BYTES)
+            count += len(records)
+            timestamp = (unfinished or records)[0].timestamp if unfinished or records else -1
+        return count + max(0, end_for(view, level) - offset), timestamp
+
+    def delete(self, group_id: str) -> None:
+        call(self._brokers, group_id, events.DeleteShareGroup())
+
+    def join(
+        self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
+    ) -> LocalShareMembership:
+        return LocalShareMembership(self._brokers, group_id, topics, config, self.config(group_id), is_worker)

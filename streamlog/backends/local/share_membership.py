@@ -1,0 +1,211 @@
+"""A share consumer of a cluster directory, which acquires offsets from the coordinator and reads them itself.
+
+Invariant: a request is repeated with its sequence number until it is answered, and no other is sent before
+that. A lost reply therefore neither strands jobs nor makes a stored acknowledgement look late.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
+from streamlog.client.queues.backend import Delivery
+from streamlog.client.queues.job import Job
+from streamlog.cluster.share_groups import call
+from streamlog.config.share_config import ShareGroupConfig
+from streamlog.core.share.share_events import GAP, RELEASE, RETURN, Acknowledgement, ShareFetch
+from streamlog.core.share.share_state import ShareMember
+from streamlog.errors import CorruptRecordError, OffsetOutOfRangeError, StreamlogError
+from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.client.queues.backend import Outcome
+    from streamlog.cluster.share_groups import Brokers
+    from streamlog.config.share_config import ShareConsumerConfig
+    from streamlog.core.share.share_events import Acquired, LogRange, ShareFetchReply
+
+METADATA_CHECK_MS: Final = 200
+"""New topics, partitions and leaders send no notification."""
+RETRY_MS: Final = 20
+
+
+class LocalShareMembership:
+    """The `ShareMembership` of an owner or a guest."""
+
+    def __init__(
+        self,
+        cluster: Brokers,
+        group_id: str,
+        topics: tuple[str, ...],
+        config: ShareConsumerConfig,
+        group_config: ShareGroupConfig,
+        is_worker: bool,
+    ) -> None:
+        self.group_config, self.at_end = group_config, False
+        self._cluster, self._group_id, self._config, self._is_worker = cluster, group_id, config, is_worker
+        self._member_id = f"{cluster.runtime.random.getrandbits(64):016x}"
+        self._member = ShareMember(topics, cluster.incarnation, "streamlog")
+        self._logs = ShareLogs(cluster, group_id, topics)
+        self._options: dict[str, str] | None = None
+        self._sequence = self._fetches = 0
+        self._unanswered: ShareFetch | None = None
+        self._unsent: list[Acknowledgement] = []
+        self._topic_ids: dict[str, str] = {}
+        """The topics as they were when jobs were last acquired from them."""
+        self._ends: dict[tuple[TopicPartition, str], int] = {}
+        self._next_due_ms: int | None = None
+
+    def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
+        """Implement `ShareMembership.exchange`. Without any argument set, acquire only dead jobs."""
+        delivery = Delivery()
+        self._queue(outcomes)
+        if self._unanswered is not None:
+            self._send(self._unanswered, delivery)
+        is_fetch = bool(records_max) or not (outcomes or renews)
+        while True:
+            ranges = self._ranges() if is_fetch and not delivery.jobs else []
+            reply = self._send(self._request(ranges, records_max, renews=renews), delivery)
+            if is_fetch:
+                self._next_due_ms = reply.next_due_ms
+                is_finished = reply.is_finished and self._logs.is_complete and not delivery.jobs
+                self.at_end = self._config.stop_at_end and is_finished
+            if not self._unsent:
+                return delivery
+            # Acknowledge the offsets without jobs. If there were only gaps, also fetch again.
+            has_only_gaps = all(unsent.outcome == GAP for unsent in self._unsent)
+            is_fetch = is_fetch and has_only_gaps and not (delivery.jobs or delivery.dead)
+
+    def _queue(self, outcomes: list[Outcome]) -> None:
+        last = None
+        for job, outcome, delay_ms in outcomes:
+            if (
+                last is not None
+                and (last.end, last.outcome, last.delay_ms) == (job.offset, outcome, delay_ms)
+                and last.partition == (job.topic, job.partition)
+            ):
+                last.end += 1
+            else:
+                tp = TopicPartition(job.topic, job.partition)
+                last = self._acknowledge(tp, job.offset, job.offset + 1, outcome, delay_ms)
+
+    def _acknowledge(
+        self, tp: TopicPartition, first: int, end: int, outcome: int, delay_ms: int = 0
+    ) -> Acknowledgement:
+        self._unsent.append(
+            Acknowledgement(tp, self._topic_ids.get(tp.topic, ""), first, end, outcome, delay_ms)
+        )
+        return self._unsent[-1]
+
+    def _ranges(self) -> list[LogRange]:
+        """Return the readable offsets, starting with another partition each time so that none is starved."""
+        ranges = self._logs.ranges(self.group_config.isolation_level)
+        if self._config.stop_at_end:
+            ranges = [
+                replace(log, end=min(log.end, self._ends.setdefault((log.partition, log.topic_id), log.end)))
+                for log in ranges
+            ]
+        start = self._fetches % (len(ranges) or 1)
+        self._fetches += 1
+        return ranges[start:] + ranges[:start]
+
+    def _request(self, ranges: list[LogRange], records_max: int, *, renews: bool = False) -> ShareFetch:
+        self._sequence += 1
+        unsent, self._unsent = self._unsent, []
+        return ShareFetch(
+            self._member_id,
+            unsent,
+            ranges,
+            records_max,
+            self._member,
+            self._sequence,
+            renews,
+            self._is_worker,
+        )
+
+    def _send(self, request: ShareFetch, delivery: Delivery) -> ShareFetchReply:
+        self._unanswered = request
+        reply: ShareFetchReply = call(
+            self._cluster, self._group_id, request, self._config.default_api_timeout_ms
+        )
+        self._unanswered = None
+        if reply.options != self._options:
+            self.group_config, self._options = ShareGroupConfig().with_stored(reply.options), reply.options
+        if reply.rejected:
+            final = {
+                given.partition for given in request.acknowledgements if given.outcome not in (GAP, RETURN)
+            }
+            delivery.rejected += [tp for tp in reply.rejected if tp in final]
+        delivery.missed += reply.missed
+        for acquired in reply.acquired:
+            self._read(acquired, delivery)
+        return reply
+
+    def _read(self, acquired: Acquired, delivery: Delivery) -> None:
+        """Add acquired records to the delivery, and queue acknowledgements for the other offsets."""
+        tp, offset, log = acquired.partition, acquired.first, self._logs.logs.get(acquired.partition)
+        while log is not None and offset < acquired.end:
+            self._topic_ids[tp.topic] = log.partition.topic_id
+            try:
+                records, end = log.read(offset, acquired.end)
+            except (OffsetOutOfRangeError, *UNAVAILABLE):
+                self._logs.is_complete = False
+                break
+            except CorruptRecordError as error:
+                # Count the attempt, because a share consumer cannot seek past the batch.
+                delivery.error, end = (
+                    error,
+                    min(acquired.end, max(offset + 1, error.facts.get("next_offset", 0))),
+                )  # type: ignore[call-overload]
+                offset = self._acknowledge(tp, offset, end, GAP if acquired.cause else RELEASE).end
+                continue
+            except StreamlogError as error:
+                delivery.error = error
+                break
+            count = acquired.delivery_count
+            jobs = [
+                Job(
+                    tp[0],
+                    tp[1],
+                    record.offset,
+                    record.timestamp,
+                    record.key,
+                    record.value,
+                    record.headers,
+                    count,
+                )
+                for record in records
+            ]
+            if acquired.cause:
+                delivery.dead += [(job, acquired.cause) for job in jobs]
+            else:
+                delivery.jobs += jobs
+            for present in [*(job.offset for job in jobs), end] if len(jobs) < end - offset else ():
+                if offset < present:
+                    self._acknowledge(tp, offset, present, GAP)
+                offset = present + 1
+            offset = end
+        if offset < acquired.end:
+            self._acknowledge(tp, offset, acquired.end, RETURN)
+
+    def wait(self, timeout_ms: int) -> None:
+        if self._next_due_ms is not None:
+            timeout_ms = min(timeout_ms, max(0, self._next_due_ms - self._cluster.runtime.clock.wall_ms()))
+        if self._logs.is_complete:
+            self._logs.watcher.wait(min(timeout_ms, METADATA_CHECK_MS))
+        else:
+            self._cluster.runtime.waiter().wait(min(timeout_ms, RETRY_MS))
+
+    def wake(self) -> None:
+        self._logs.watcher.wake()
+
+    def close(self) -> None:
+        try:
+            if self._unanswered is not None:
+                self._send(self._unanswered, unseen := Delivery())
+                self._queue([(job, RETURN, 0) for job in unseen.jobs])
+            if self._sequence:
+                self._send(replace(self._request([], 0), leaves=True), Delivery())
+        finally:
+            self._logs.close()

@@ -1,0 +1,59 @@
+"""The share group methods of `Cluster`. Their implementation builds on this package, so it is imported by name."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+
+    from streamlog.client.admin import Admin
+    from streamlog.client.queues.share_group import ShareGroup
+
+SHARE_GROUP: Final = "streamlog.client.queues.share_group"
+
+
+class HasShareGroups:
+    """The `share_group` method and the `share_groups` property of `Cluster`."""
+
+    _admin: Admin
+    _check_open: Callable[[], None]
+
+    def share_group(
+        self,
+        group_id: str,
+        topics: str | Iterable[str] | None = None,
+        *,
+        config: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> ShareGroup:
+        """Return a job queue: a share group, whose consumers take and acknowledge single records (KIP-932).
+
+        The group is created if necessary. Group options are stored, and apply until they are given another
+        value. `None` resets one.
+
+        Args:
+            group_id: The name of the group.
+            topics: A topic name or several. They can be omitted if you only inspect or manage the group.
+            config: Options under Kafka's names.
+            **options: Options as keywords: those of `ShareGroupConfig` and `ShareConsumerConfig`, and for
+                `ShareGroup.schedule` the producer's serializers, `partitioner` and `max_request_size`.
+
+        Returns:
+            The group.
+
+        Raises:
+            InvalidGroupIdError: `group_id` is empty or is not a string.
+            ConfigError: An option is unknown or has an invalid value.
+        """
+        from importlib import import_module
+
+        self._check_open()
+        group: ShareGroup = import_module(SHARE_GROUP).open_group(self, group_id, topics, config, options)
+        return group
+
+    @property
+    def share_groups(self) -> list[str]:
+        """The sorted names of all share groups."""
+        self._check_open()
+        return self._admin.share_groups().names()

@@ -1,0 +1,1 @@
+"""Job queues on share groups: `ShareGroup`, `ShareConsumer` and the workers of `run`."""

@@ -1,0 +1,95 @@
+"""The interfaces between share groups and a cluster, which `streamlog.backends` implements."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+import msgspec
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streamlog.client.queues.job import Job, QueueStatus
+    from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+    from streamlog.errors import StreamlogError
+    from streamlog.record import TopicPartition
+
+Outcome: TypeAlias = "tuple[Job, int, int]"
+"""A job, one of the outcomes of `core.share.share_events`, and the delay of a release in milliseconds."""
+
+
+class Delivery(msgspec.Struct):
+    """The result of an exchange with the group. Keys and values are as stored."""
+
+    jobs: list[Job] = []
+    dead: list[tuple[Job, str]] = []
+    """Jobs with the cause of their death. The member must write their letters, and then accept them."""
+    rejected: list[TopicPartition] = []
+    """The partitions whose acknowledgements came too late."""
+    missed: int = 0
+    error: StreamlogError | None = None
+    """Why other jobs could not be read."""
+
+
+class ShareMembership(Protocol):
+    """One consumer's connection to its group. Calls other than `wait` and `wake` never overlap."""
+
+    @property
+    def group_config(self) -> ShareGroupConfig:
+        """The group's options as of the last exchange."""
+
+    @property
+    def at_end(self) -> bool:
+        """Whether `stop_at_end` is set, and the group has finished all records that existed at the first fetch."""
+
+    def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
+        """Store outcomes, and acquire up to `records_max` jobs that are available now.
+
+        With `renews`, also renew the locks of all other jobs that the member holds.
+        """
+
+    def wait(self, timeout_ms: int) -> None:
+        """Wait until jobs may have become available since the last exchange, or until `wake`."""
+
+    def wake(self) -> None: ...
+
+    def close(self) -> None:
+        """Release the remaining jobs and leave the group."""
+
+
+class ShareGroups(Protocol):
+    """The share groups of a cluster."""
+
+    @property
+    def members_take_turns(self) -> bool:
+        """Whether any member can get any job, so that only one idle worker of a run needs to poll."""
+
+    def names(self) -> list[str]:
+        """Return the sorted names of the groups."""
+
+    def declare(
+        self,
+        group_id: str,
+        topics: tuple[str, ...],
+        changes: Mapping[str, str | None],
+        defaults: Mapping[str, str],
+    ) -> None:
+        """Change a group's options, set `defaults` for those without a value, and start the new topics."""
+
+    def config(self, group_id: str) -> ShareGroupConfig: ...
+
+    def topics(self, group_id: str) -> list[str]:
+        """Return the topics that a group has read or is subscribed to."""
+
+    def offsets(self, group_id: str) -> dict[TopicPartition, int]:
+        """Return the first unfinished offset of each partition."""
+
+    def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
+        """Count the jobs in some or all of a group's topics. Scheduled jobs are not in them yet."""
+
+    def delete(self, group_id: str) -> None: ...
+
+    def join(
+        self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
+    ) -> ShareMembership:
+        """Create a member. The locks of a worker are renewed by a thread."""

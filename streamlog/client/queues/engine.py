@@ -1,0 +1,248 @@
+"""The jobs of one share consumer between their delivery and their confirmed acknowledgement.
+
+    exchange --> fetched --take--> the application --finish--> outcomes --exchange--> dead letters, if any
+
+Invariants:
+ 1. A dead job is accepted only after its letter is written. If that fails, another member gets it.
+ 2. `take` and `finish` need no lock, so they never wait while another thread makes an exchange.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, TypeVar, cast
+
+from msgspec.structs import replace
+
+from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.letters import DeadLetters
+from streamlog.client.groups.resent_copies import record_for
+from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.core.share.share_events import ACCEPT, RETURN
+from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
+from streamlog.errors.redacting import describe_error
+from streamlog.runtime import call_all
+from streamlog.runtime.limited_log import LimitedLog
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.queues.backend import Outcome, ShareMembership
+    from streamlog.client.queues.job import Job
+    from streamlog.config.share_config import ShareConsumerConfig
+    from streamlog.record import Record, TopicPartition
+
+T = TypeVar("T")
+
+FETCH_WORK_US: Final = 10_000
+"""A consumer that takes jobs one by one fetches as many as it handles in this time."""
+HOLD_US: Final = 50_000
+"""After this time, it stores its outcomes and returns the jobs that it has not started."""
+
+
+class ShareEngine:
+    """The state of one share consumer."""
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        group_id: str,
+        config: ShareConsumerConfig,
+        join: Callable[[], ShareMembership],
+    ) -> None:
+        self.group_id, self.config, self.clock = group_id, config, runtime_of(cluster).clock
+        self._deserialize_key, self._deserialize_value = (
+            record_deserializer(bound_deserializer(getattr(config, name), name, cluster), name)
+            for name in ("key_deserializer", "value_deserializer")
+        )
+        self.log = LimitedLog("streamlog.consumer", f"share group {group_id!r}", self.clock)
+        self.fetched: deque[Job] = deque()
+        self.fetched_us = self.missed = 0
+        self.closed = False
+        self._cluster = cluster
+        self._lock = runtime_of(cluster).turn_lock()
+        self._outcomes: deque[Outcome] = deque()
+        self._errors: dict[tuple[str, int, int], Exception] = {}
+        self._letters: DeadLetters | None = None
+        self._fetched_count = 0
+        self._is_woken = False
+        self.membership = join()
+
+    # -- without waiting -------------------------------------------------------------------------------------
+
+    def take(self) -> Job | None:
+        """Return the next fetched job, with its key and value as they are stored."""
+        while True:
+            try:
+                job = self.fetched.popleft()
+            except IndexError:
+                return None
+            own = cast("Job | None", record_for(self.group_id, job)) if job.headers else job
+            if own is not None:
+                return own
+            self.finish(job, ACCEPT)  # a dead letter that was resent for another group
+
+    def deserialized(self, job: Job) -> Job:
+        key, value = self._deserialize_key, self._deserialize_value
+        if key is None and value is None:
+            return job
+        try:
+            return replace(job, key=key(job) if key else job.key, value=value(job) if value else job.value)
+        except DeserializationError as error:
+            raise DeserializationError(
+                f"{describe_job(job)} cannot be read: {error}",
+                topic=job.topic,
+                partition=job.partition,
+                offset=job.offset,
+                record=job,
+            ) from error
+
+    def finish(self, job: Job, outcome: int, delay_ms: int = 0, error: Exception | None = None) -> None:
+        """Queue a job's outcome for the next exchange. `error` is for its dead letter."""
+        if error is not None:
+            self._errors[place_of(job)] = error
+        self._outcomes.append((job, outcome, delay_ms))
+
+    def return_fetched(self) -> None:
+        """Give up the jobs that were not taken."""
+        self._outcomes.extend([(job, RETURN, 0) for job in _drain(self.fetched)])
+
+    @property
+    def is_overdue(self) -> bool:
+        return self.clock.monotonic_us() - self.fetched_us >= HOLD_US
+
+    def paced_size(self) -> int:
+        """Return the size of the next fetch, from the time that the last one took to handle."""
+        count, elapsed_us = self._fetched_count, max(1, self.clock.monotonic_us() - self.fetched_us)
+        if elapsed_us >= HOLD_US:
+            return 1
+        return max(1, min(count * FETCH_WORK_US // elapsed_us, 4 * count, self.config.max_poll_records))
+
+    def wakeup(self) -> None:
+        self._is_woken = True
+        self.membership.wake()
+
+    def check_open(self) -> None:
+        backend_of(self._cluster).check_usable()
+        if self.closed:
+            raise ClosedError(f"this consumer of share group {self.group_id!r} is closed")
+
+    # -- exchanges -------------------------------------------------------------------------------------------
+
+    def fetch(self, timeout_ms: int, records_max: int) -> bool:
+        """Store the outcomes, and wait until `fetched` has jobs. Return False after `wakeup`."""
+        deadline_ms = self.clock.monotonic_ms() + timeout_ms
+        while True:
+            self.exchange(0 if self.fetched else records_max)
+            if self._is_woken and timeout_ms and not self.fetched:
+                self._is_woken = False
+                return False
+            left_ms = deadline_ms - self.clock.monotonic_ms()
+            if self.fetched or left_ms <= 0 or self.membership.at_end:
+                return True
+            self.log.flush_if_due()
+            self.membership.wait(left_ms)
+
+    def exchange(self, records_max: int = 0, *, renews: bool = False) -> None:
+        """Store the outcomes, and fetch the available jobs. Raises InvalidRecordStateError for a late outcome."""
+        self.check_open()  # before locking: after a fork, the lock may be held forever
+        with self._lock:
+            self.check_open()
+            rejected = self._exchange(_drain(self._outcomes), records_max, renews)
+        if rejected:
+            raise InvalidRecordStateError(
+                f"an acknowledgement for {', '.join(map(str, rejected))} was rejected, because this consumer no "
+                "longer holds the job: it was already acknowledged, its lock of "
+                f"{self.membership.group_config.record_lock_duration_ms} ms expired, or its broker failed",
+                group_id=self.group_id,
+                topic=rejected[0].topic,
+                partition=rejected[0].partition,
+            )
+
+    def _exchange(self, outcomes: list[Outcome], records_max: int, renews: bool) -> list[TopicPartition]:
+        if not (outcomes or records_max or renews):
+            return []
+        places = [place_of(job) for job, _, _ in outcomes] if self._errors else ()
+        errors = {place: self._errors.pop(place, None) for place in places}
+        delivery = self.membership.exchange(outcomes, records_max, renews=renews)
+        if records_max:
+            self.fetched_us, self._fetched_count = self.clock.monotonic_us(), len(delivery.jobs)
+        self.fetched.extend(delivery.jobs)
+        self.missed += delivery.missed
+        if delivery.dead:
+            self._write_letters(
+                [(job, errors.get(place_of(job)) or JobFailedError(cause)) for job, cause in delivery.dead]
+            )
+        if delivery.error is not None:
+            raise delivery.error
+        return delivery.rejected
+
+    def write_waiting_letters(self) -> None:
+        """Write the letters of the group's dead jobs, without taking any other jobs."""
+        while dead := self.membership.exchange([], 0).dead:
+            self._write_letters([(job, JobFailedError(cause)) for job, cause in dead])
+
+    def _write_letters(self, dead: list[tuple[Job, Exception]]) -> None:
+        """Write the letters of dead jobs that this member holds, and finish the jobs."""
+        topic, outcome = self.membership.group_config.dead_letters, RETURN
+        try:
+            if topic is not None:
+                self._letters_in(topic).write_all(dead, self)
+            outcome = ACCEPT
+        finally:
+            self._exchange([(job, outcome, 0) for job, _ in dead], 0, False)
+        destination = "is dropped" if topic is None else f"goes to {topic!r}"
+        for job, error in dead:
+            self.log.warn(
+                "dead letters", "%s failed and %s: %s", describe_job(job), destination, describe_error(error)
+            )
+
+    def _letters_in(self, topic: str) -> DeadLetters:
+        if self._letters is None or self._letters.topic != topic:
+            self._close_letters()
+            self._letters = DeadLetters(self._cluster, topic)
+        return self._letters
+
+    def _close_letters(self) -> None:
+        if self._letters is not None:
+            self._letters.close()
+
+    def stored(self, record: Record) -> Record:
+        """Implement `RecordSource`. Dead jobs are never deserialized."""
+        return record
+
+    def close(self) -> None:
+        """Store the outcomes, release the other jobs and leave the group. Idempotent."""
+        backend = backend_of(self._cluster)
+        if backend.is_foreign or backend.closed:
+            self.closed = True
+            return
+        with self._lock:
+            if self.closed:
+                return
+            try:
+                self.return_fetched()
+                self.exchange()
+            finally:
+                self.closed = True
+                call_all([self.membership.wake, self.membership.close, self._close_letters, self.log.flush])
+
+
+def place_of(job: Record) -> tuple[str, int, int]:
+    return job.topic, job.partition, job.offset
+
+
+def describe_job(job: Record) -> str:
+    return f"job {job.offset} of {job.topic}-{job.partition}"
+
+
+def _drain(queue: deque[T]) -> list[T]:
+    """Remove and return the items of a queue that another thread also uses."""
+    items = []
+    while queue:
+        try:
+            items.append(queue.popleft())
+        except IndexError:
+            break
+    return items

@@ -1,0 +1,248 @@
+"""The `ShareConsumer` class, which polls and acknowledges single jobs."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.groups.error_policy import delay_ms_of, reject_argument
+from streamlog.client.queues.engine import ShareEngine, describe_job, place_of
+from streamlog.client.queues.job import Job
+from streamlog.client.timeouts import milliseconds
+from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RENEW
+from streamlog.errors import DeserializationError, IllegalStateError, InvalidRecordStateError, StreamlogError
+from streamlog.errors.wording import plural
+from streamlog.runtime import call_all
+
+if TYPE_CHECKING:
+    from datetime import timedelta
+
+    from typing_extensions import Self
+
+OUTCOMES: Final = {"accept": ACCEPT, "release": RELEASE, "reject": REJECT, "renew": RENEW}
+WAIT_MS: Final = 1_000
+
+
+class ShareConsumer:
+    """A member of a share group, which holds a lock on each job until it acknowledges the job.
+
+    Get one from `ShareGroup.consumer`, and use it in one thread at a time.
+
+    Attributes:
+        config (ShareConsumerConfig): The consumer's options.
+
+    Example:
+        ```python
+        with cluster.share_group("mailers", ["emails"]).consumer(acknowledgement_mode="explicit") as consumer:
+            for job in consumer.poll(timeout=1.0):
+                consumer.acknowledge(job, "accept")
+        ```
+    """
+
+    def __init__(self, engine: ShareEngine, on_close: list[Callable[[], None]]) -> None:
+        self.config = engine.config
+        self._engine = engine
+        self._on_close = on_close
+        self._delivered: dict[tuple[str, int, int], Job] = {}
+        """The jobs that the application has got and not acknowledged."""
+        self._renewed: dict[tuple[str, int, int], Job] = {}
+        self._current: Job | None = None
+        """The job that an iterator has yielded. Only that iterator may accept it implicitly."""
+
+    def __repr__(self) -> str:
+        return f"<ShareConsumer of {self._engine.group_id!r}{' closed' if self.closed else ''}>"
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
+        try:
+            self.close()
+        except StreamlogError as error:
+            if exception is None:
+                raise
+            self._engine.log.warn("failures", "closing a consumer failed: %s", error)
+
+    @property
+    def closed(self) -> bool:
+        """Whether the consumer has been closed."""
+        return self._engine.closed
+
+    @property
+    def at_end(self) -> bool:
+        """Whether `stop_at_end` is set, and the last poll found that the group has finished its jobs."""
+        return self._engine.membership.at_end
+
+    def poll(self, timeout: float = 1.0, max_records: int | None = None) -> list[Job]:
+        """Lock and return the next jobs. In implicit mode, first accept those of the previous poll.
+
+        Args:
+            timeout: Maximum time to wait for the first job, in seconds.
+            max_records: The maximum number of jobs to return. Defaults to `max_poll_records`.
+
+        Returns:
+            The jobs. The list is empty if the timeout expires or `wakeup()` is called.
+
+        Raises:
+            IllegalStateError: The mode is explicit, and a job of the previous poll is not acknowledged.
+            InvalidRecordStateError: An implicit acknowledgement came too late.
+            DeserializationError: The next job cannot be deserialized. It is released.
+        """
+        timeout_ms = milliseconds("poll", timeout, WAIT_MS)
+        if max_records is not None and (type(max_records) is not int or max_records < 1):
+            reject_argument("max_records", max_records, "an integer >= 1")
+        count = max_records or self.config.max_poll_records
+        self._leave_loop()
+        self._finish_delivered()
+        self._engine.fetch(timeout_ms, count)
+        jobs: list[Job] = []
+        while len(jobs) < count and (job := self._next(may_raise=not jobs)) is not None:
+            jobs.append(job)
+        return jobs
+
+    def __iter__(self) -> Iterator[Job]:
+        """Yield jobs until `wakeup()` is called or, with `stop_at_end`, until the group has finished its jobs.
+
+        In implicit mode, asking for the next job accepts the previous one. If the loop ends early, by an
+        exception or by `break`, its current job is released unless it was acknowledged.
+        """
+        self._leave_loop()
+        while (job := self._advance()) is not None:
+            try:
+                yield job
+            except GeneratorExit:
+                if self._current is job:
+                    self._leave_loop()
+                raise
+
+    def _advance(self) -> Job | None:
+        """Finish a loop's current job, and wait for its next one."""
+        engine = self._engine
+        self._finish_delivered()
+        self._current = None
+        if engine.is_overdue:
+            engine.return_fetched()
+        while (job := self._next(may_raise=True)) is None:
+            if not engine.fetch(WAIT_MS, engine.paced_size()) or (self.at_end and not engine.fetched):
+                return None
+        self._current = job
+        return job
+
+    def _leave_loop(self) -> None:
+        engine, job, self._current = self._engine, self._current, None
+        if job is None or engine.closed:
+            return
+        if self._delivered.pop(place_of(job), None) is not None:
+            engine.finish(job, RELEASE)
+            engine.log.warn(
+                "released jobs", "%s is released, because its loop ended early", describe_job(job)
+            )
+        engine.return_fetched()
+        try:
+            engine.exchange()
+        except StreamlogError as error:  # a generator's finalizer cannot raise
+            engine.log.warn("failures", "jobs may be delivered again: %s", error)
+
+    def _next(self, *, may_raise: bool) -> Job | None:
+        engine = self._engine
+        if (stored := engine.take()) is None:
+            return None
+        try:
+            job = engine.deserialized(stored)
+        except StreamlogError as error:
+            if may_raise and isinstance(error, DeserializationError):
+                engine.finish(stored, RELEASE, 0, error)
+                engine.exchange()
+            else:
+                engine.fetched.appendleft(stored)
+            if may_raise:
+                raise
+            return None
+        self._delivered[place_of(job)] = job
+        return job
+
+    def _finish_delivered(self) -> None:
+        self._engine.check_open()
+        if self._delivered and self.config.acknowledgement_mode == "explicit":
+            raise IllegalStateError(
+                f"the previous poll left {plural(len(self._delivered), 'job')} unacknowledged; with "
+                "acknowledgement_mode='explicit', call acknowledge() for every job before polling again"
+            )
+        delivered, self._delivered = self._delivered, {}
+        for job in delivered.values():
+            self._engine.finish(job, ACCEPT)
+
+    def acknowledge(
+        self,
+        job: Job | Iterable[Job],
+        outcome: str = "accept",
+        *,
+        delay: float | str | timedelta | None = None,
+    ) -> None:
+        """Report the outcome of a job, and wait until it is stored.
+
+        Args:
+            job: A job, or several, which is faster than one call for each.
+            outcome: `"accept"` finishes the job. `"release"` makes it available for another attempt. `"reject"`
+                makes it a dead job. `"renew"` restarts its lock, and the job must be acknowledged again later.
+            delay: With `"release"`, the time until the next attempt, as seconds, a `timedelta` or a string
+                such as `"2s"`.
+
+        Raises:
+            InvalidRecordStateError: The consumer no longer holds a job. Nothing is changed in its partition.
+            ConfigError: An argument is invalid.
+        """
+        jobs = list(job) if isinstance(job, Iterable) else [job]
+        if not all(isinstance(given, Job) for given in jobs):
+            reject_argument("job", job, "a job from poll(), or several")
+        if not isinstance(outcome, str) or outcome not in OUTCOMES:
+            reject_argument("outcome", outcome, "'accept', 'release', 'reject' or 'renew'")
+        if delay is not None and outcome != "release":
+            reject_argument("delay", delay, "None, unless the outcome is 'release'")
+        delay_ms, engine = 0 if delay is None else delay_ms_of(delay, "delay"), self._engine
+        engine.exchange()  # so that a late outcome does not take the earlier implicit ones with it
+        stays_implicit = outcome == "renew" and self.config.acknowledgement_mode == "implicit"
+        places = {place_of(given): given for given in jobs}
+        for place, given in places.items():
+            engine.finish(given, OUTCOMES[outcome], delay_ms)
+            self._renewed.pop(place, None)
+            if not stays_implicit:
+                self._delivered.pop(place, None)
+        engine.exchange()
+        if outcome == "renew" and not stays_implicit:
+            self._renewed |= places
+
+    def commit(self) -> None:
+        """In implicit mode, accept the jobs that were delivered, and wait until that is stored.
+
+        Raises:
+            InvalidRecordStateError: The consumer no longer holds a job.
+        """
+        if self.config.acknowledgement_mode == "implicit":
+            self._finish_delivered()
+        self._engine.exchange()
+
+    def wakeup(self) -> None:
+        """End the current or next wait for jobs. Any thread may call this."""
+        self._engine.wakeup()
+
+    def close(self) -> None:
+        """Release the jobs that are not acknowledged, and leave the group. This method is idempotent."""
+        steps, self._on_close = self._on_close, []
+        call_all([self._leave_loop, self._release_delivered, self._engine.close, *steps])
+
+    def _release_delivered(self) -> None:
+        """Release the jobs here rather than by leaving, so that this consumer writes their dead letters."""
+        engine, jobs = self._engine, [*(self._delivered | self._renewed).values()]
+        self._delivered, self._renewed = {}, {}
+        if jobs and not engine.closed:
+            engine.log.warn("released jobs", "closing releases %s", plural(len(jobs), "unacknowledged job"))
+            try:
+                self.acknowledge(jobs, "release")
+            except InvalidRecordStateError:
+                pass  # their locks have expired, with the same effect
+
+
+def share_engine_of(consumer: ShareConsumer) -> ShareEngine:
+    """Return a consumer's engine."""
+    return consumer._engine

@@ -1,0 +1,322 @@
+"""The `ShareGroup` class: a job queue with its options, consumers, scheduled jobs and `run`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec.structs import replace
+
+from streamlog.client.cluster.internals import admin_of, backend_of, before_closing
+from streamlog.client.cluster.letters import make_topic
+from streamlog.client.consuming.assignment import checked_topics
+from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
+from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
+from streamlog.client.queues.engine import ShareEngine
+from streamlog.client.queues.share_consumer import ShareConsumer
+from streamlog.client.queues.worker import QueueRun
+from streamlog.client.scheduling.schedule import schedule_of
+from streamlog.config import ProducerConfig
+from streamlog.config.option_rules import INT32_MAX
+from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+from streamlog.core.kafka_types import is_storable
+from streamlog.errors import ConfigError, InvalidGroupIdError
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.queues.backend import ShareGroups
+    from streamlog.client.queues.job import Job, QueueStatus
+    from streamlog.client.report import Report
+    from streamlog.record import TopicPartition
+
+DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+"""Scheduled jobs are enqueued in transactions, so only `read_committed` sees each of them once."""
+PRODUCER_OPTIONS: Final = ("key_serializer", "value_serializer", "partitioner", "max_request_size")
+
+
+class ShareGroup(HandlerGroup):
+    """A job queue: any number of consumers take single records from its topics, and acknowledge each one.
+
+    Get one from `Cluster.share_group`. Enqueue jobs with any producer, or for later with `schedule`.
+
+    Attributes:
+        group_id (str): The name of the group.
+
+    Example:
+        ```python
+        jobs = cluster.share_group("mailers", ["emails"], dead_letters="emails.dead")
+        jobs.run(print, workers=8, backoff=2.0, stop_at_end=True)
+        ```
+    """
+
+    def __init__(
+        self,
+        cluster: Cluster,
+        group_id: str,
+        topics: str | Iterable[str] | None,
+        config: Mapping[str, Any] | None,
+        options: Mapping[str, Any],
+    ) -> None:
+        if not isinstance(group_id, str) or not group_id.strip() or not is_storable(group_id):
+            raise InvalidGroupIdError(
+                f"invalid group_id={group_id!r:.80}: expected a non-empty string", group_id=group_id
+            )
+        names = None if topics is None else checked_topics(topics)
+        if names is not None and not (isinstance(names, tuple) and names):
+            reject_argument("topics", topics, "one or more topic names; share groups do not support patterns")
+        if config is not None and not isinstance(config, Mapping):
+            raise ShareGroupConfig.not_a_mapping_error(config)
+        super().__init__(backend_of(cluster), group_id)
+        self._cluster, self._topics = cluster, names and tuple(dict.fromkeys(names))
+        self._changes: dict[str, str | None] = {}
+        self._producer_options: dict[str, Any] = {}
+        self._consumer_config = ShareConsumerConfig()
+        for key, value in [*(config or {}).items(), *options.items()]:
+            name = str(key).replace(".", "_")
+            if name in ShareConsumerConfig.HINTS:
+                self._changes |= ShareGroupConfig.stored_changes({key: value})
+            elif name in PRODUCER_OPTIONS:
+                self._producer_options[name] = value
+            else:
+                self._consumer_config = self._consumer_config.replaced({key: value})
+        ProducerConfig.from_options(self._producer_options)
+
+    def __repr__(self) -> str:
+        return f"<ShareGroup {self.group_id!r}>"
+
+    @property
+    def _groups(self) -> ShareGroups:
+        if self._cluster.closed:
+            self._backend.raise_closed()
+        return admin_of(self._cluster).share_groups()
+
+    # -- inspecting and managing -----------------------------------------------------------------------------
+
+    @property
+    def config(self) -> ShareGroupConfig:
+        """The group's options, as they are stored in the cluster."""
+        return self._groups.config(self.group_id)
+
+    @property
+    def topics(self) -> list[str]:
+        """The sorted topics passed to `Cluster.share_group` or, without any, all that the group has read."""
+        return sorted(self._topics or self._groups.topics(self.group_id))
+
+    def offsets(self) -> dict[TopicPartition, int]:
+        """Fetch the group's start offsets.
+
+        Returns:
+            The offset of each partition before which all jobs are finished.
+        """
+        return self._groups.offsets(self.group_id)
+
+    def status(self) -> QueueStatus:
+        """Count the jobs of `topics`, and the group's scheduled jobs.
+
+        Returns:
+            The numbers of waiting, running, delayed and dead jobs, and the age of the oldest.
+        """
+        # In this order, a job that is moved in between is counted twice rather than not at all.
+        scheduled = schedule_of(self._cluster, self.group_id).status()
+        status = self._groups.status(self.group_id, self._topics)
+        later = scheduled.count - scheduled.due_count
+        return replace(status, waiting=status.waiting + scheduled.due_count, delayed=status.delayed + later)
+
+    def delete(self) -> None:
+        """Delete the group with its progress, its options and its scheduled jobs.
+
+        Raises:
+            NonEmptyGroupError: The group has live members.
+            GroupIdNotFoundError: The group does not exist.
+        """
+        self._groups.delete(self.group_id)
+        schedule_of(self._cluster, self.group_id).delete()
+
+    # -- jobs ------------------------------------------------------------------------------------------------
+
+    def schedule(
+        self,
+        topic: str,
+        value: Any,
+        key: Any = None,
+        *,
+        delay: float | str | timedelta | None = None,
+        at: datetime | None = None,
+        headers: Any = None,
+        partition: int | None = None,
+    ) -> None:
+        """Store a job that is to be enqueued later, exactly once and never early.
+
+        The job is stored when the call returns. Any open consumer of the group enqueues the jobs that are due.
+
+        Args:
+            topic: The topic to write the job to.
+            value: The job's value, for the `value_serializer` that was passed to `Cluster.share_group`.
+            key: Its key.
+            delay: The time until the job is due, as seconds, a `timedelta` or a string such as `"1h"`.
+            at: The time at which it is due, instead of `delay`.
+            headers: Its headers, as for `Producer.send`.
+            partition: Its partition. By default, the partitioner chooses one.
+
+        Raises:
+            ConfigError: Not exactly one of `delay` and `at` is given, or it is invalid.
+            UnknownTopicOrPartitionError: The topic or the partition does not exist.
+        """
+        self._subscription()
+        schedule_of(self._cluster, self.group_id).add(
+            topic,
+            value,
+            key,
+            headers=headers,
+            partition=partition,
+            delay=delay,
+            at=at,
+            producer_options=self._producer_options,
+        )
+
+    def consumer(self, *, config: Mapping[str, Any] | None = None, **options: Any) -> ShareConsumer:
+        """Create a consumer of the group's topics.
+
+        Args:
+            config: Consumer options under Kafka's names.
+            **options: Consumer options as keywords. See `ShareConsumerConfig`.
+
+        Returns:
+            The consumer. Close it, or use it as a context manager.
+
+        Raises:
+            ConfigError: No topics were passed to `Cluster.share_group`, or an option is invalid.
+        """
+        parsed = self._consumer_config.replaced(options, config)
+        declare(self)
+        return self._member(parsed, is_worker=False)
+
+    def _subscription(self) -> tuple[str, ...]:
+        if not self._topics:
+            raise ConfigError(
+                f"no topics were specified for share group {self.group_id!r}; pass them with "
+                f"cluster.share_group({self.group_id!r}, [...])",
+                option="topics",
+                value=None,
+                allowed="topic names",
+            )
+        return self._topics
+
+    def _member(self, config: ShareConsumerConfig, *, is_worker: bool) -> ShareConsumer:
+        cluster, schedule = self._cluster, schedule_of(self._cluster, self.group_id)
+        join = partial(self._groups.join, self.group_id, self._subscription(), config, is_worker=is_worker)
+        on_close: list[Callable[[], None]] = []
+        consumer = ShareConsumer(ShareEngine(cluster, self.group_id, config, join), on_close)
+        on_close.append(before_closing(cluster, consumer.close))
+        try:
+            on_close.append(schedule.start())
+            if config.stop_at_end:
+                schedule.move_due(config.default_api_timeout_ms)
+        except BaseException:
+            consumer.close()
+            raise
+        return consumer
+
+    def run(
+        self,
+        handler: Callable[[Job], Any],
+        *,
+        workers: int = 1,
+        on_error: str | Callable[[Job, Exception], Any] = "skip",
+        retries: int | None = None,
+        backoff: float | str | timedelta = BACKOFF,
+        dead_letters: str | None = None,
+        stop_at_end: bool = False,
+        **options: Any,
+    ) -> Report:
+        """Call `handler(job)` for every job, at least once and in no particular order.
+
+        A job is accepted when the handler returns. If it raises an exception, the job is released for a later
+        attempt, and other jobs continue. Locks are renewed while the handler runs. Block until `stop()` is
+        called, Ctrl-C is pressed or an error occurs.
+
+        Args:
+            handler: A function that takes a `Job`. For coroutine functions, use `streamlog.aio`.
+            workers: The number of consumers to run, each in its own thread.
+            on_error: The policy for a job whose last attempt fails, or that cannot be deserialized. `"skip"`
+                makes it a dead job. So does `"raise"` if the group has dead letters; otherwise it ends the run,
+                and the job stays in the queue. A function is called as `on_error(job, exception)` before the
+                job dies, and may raise to end the run instead.
+            retries: The number of attempts after the first. It must be less than `delivery_count_limit`, and
+                defaults to all that the limit allows.
+            backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
+                It doubles with each retry, up to one minute.
+            dead_letters: Set the group's `dead_letters` option.
+            stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or dead,
+                which includes waiting for their retries.
+            **options: Consumer options. See `ShareConsumerConfig`.
+
+        Returns:
+            The throughput and latency of the run. It counts each finished job once, and dead ones as skipped.
+
+        Raises:
+            ConfigError: An argument is invalid, or the group has no topics.
+        """
+        policy = queue_policy(on_error, retries, backoff, dead_letters)
+        run = QueueRun(self._backend, cast(Any, self), cast(Any, handler), workers, policy, {})
+        with stoppable(run):
+            make_member = prepare_run(self, policy, {**options, "stop_at_end": stop_at_end})
+            run.execute(make_member, self._groups.members_take_turns)
+        return run.report()
+
+
+def open_group(cluster: Cluster, *arguments: Any) -> ShareGroup:
+    """Implement `Cluster.share_group`."""
+    group = ShareGroup(cluster, *arguments)
+    if group._changes or (group._topics and not backend_of(cluster).directory.read_only):
+        declare(group)
+    return group
+
+
+def declare(group: ShareGroup) -> None:
+    """Store a group's options and topics, and create its dead-letter topic."""
+    cluster, topics = group._cluster, group._topics or ()
+    group._backend.check_may_write("using a share group")
+    dead_letters = group._changes.get(ShareGroupConfig.DOTTED["dead_letters"])
+    if dead_letters is not None:
+        check_letters_unread(f"share group {group.group_id!r}", topics, dead_letters)
+        make_topic(cluster, dead_letters, sorted(set(topics).intersection(cluster.topics)))
+    group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
+
+
+def queue_policy(
+    on_error: Any, retries: int | None, backoff: object, dead_letters: str | None
+) -> ErrorPolicy:
+    """Validate the error-handling arguments of a run. Without `retries`, only the delivery limit applies."""
+    return ErrorPolicy(on_error, INT32_MAX if retries is None else retries, backoff, dead_letters)
+
+
+def prepare_run(
+    group: ShareGroup, policy: ErrorPolicy, options: dict[str, Any]
+) -> Callable[[], ShareConsumer]:
+    """Declare the group, reconcile the policy with its options, and return a function that creates a worker."""
+    dotted = options.pop("config", None)
+    parsed = group._consumer_config.replaced(options, dotted)
+    if policy.dead_letters is not None:
+        check_letters_unread(f"share group {group.group_id!r}", group._subscription(), policy.dead_letters)
+        group._changes |= ShareGroupConfig.stored_changes({"dead_letters": policy.dead_letters})
+    declare(group)
+    config = group.config
+    policy.dead_letters, limit = config.dead_letters, config.delivery_count_limit
+    if limit <= policy.retries < INT32_MAX:
+        reject_argument("retries", policy.retries, f"less than the group's delivery_count_limit of {limit}")
+    return partial(group._member, parsed, is_worker=True)
+
+
+def write_dead_letters(cluster: Cluster, group_id: str) -> None:
+    """Write the letters of a group's dead jobs on behalf of the listener's clients, which cannot."""
+    groups, config = admin_of(cluster).share_groups(), ShareConsumerConfig()
+    join = partial(groups.join, group_id, tuple(groups.topics(group_id)), config, is_worker=False)
+    engine = ShareEngine(cluster, group_id, config, join)
+    try:
+        engine.write_waiting_letters()
+    finally:
+        engine.close()

@@ -1,0 +1,266 @@
+"""The workers of `ShareGroup.run`, and the thread that looks after their jobs while a handler is slow.
+
+Like `groups.worker`, the loop is written as coroutines so that the asyncio API can use it too.
+
+Invariants:
+ 1. A job is accepted only after its handler has returned.
+ 2. A slow handler holds up no other job: `LockKeeper` stores its worker's earlier outcomes, returns the jobs
+    that were not started, and renews the lock.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from streamlog.client.groups.handling import GroupRun
+from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
+from streamlog.client.queues.engine import HOLD_US, ShareEngine, describe_job
+from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
+from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RETURN
+from streamlog.errors import (
+    DeserializationError,
+    InvalidRecordStateError,
+    SchemaRegistryUnavailableError,
+    StreamlogError,
+)
+from streamlog.errors.redacting import describe_error
+from streamlog.runtime import Runtime, Service
+
+if TYPE_CHECKING:
+    from streamlog.client.queues.job import Job
+    from streamlog.record import Record
+
+T = TypeVar("T")
+CHECK_MS: Final = HOLD_US // 2_000
+
+
+class QueueWorker:
+    """One member of a run."""
+
+    awaited: tuple[type[Awaitable[Any]], ...] = ()
+    """The types of the results of the handler and `on_error` that are awaited."""
+
+    def __init__(
+        self, run: Run, engine: ShareEngine, keeper: LockKeeper, idle_turn: AbstractContextManager[object]
+    ) -> None:
+        """Create a worker, which holds `idle_turn` while it waits for jobs."""
+        self.group_id, self.is_busy = run.group_id, False
+        self._run, self._engine, self._keeper, self._idle_turn = run, engine, keeper, idle_turn
+        self._stored: Job | None = None
+        self._renewed_us = 0
+        engine.log = run.log
+
+    # -- the calls that asyncio overrides --------------------------------------------------------------------
+
+    async def _call(self, function: Callable[[], T]) -> T:
+        """Make a call that may block."""
+        return function()
+
+    async def _await_jobs(self) -> None:
+        with self._idle_turn:
+            self._fetch(WAIT_MS, 1)
+
+    async def _deserialized(self, job: Job) -> Job:
+        return self._engine.deserialized(job)
+
+    # -- the loop --------------------------------------------------------------------------------------------
+
+    async def work(self) -> BaseException | None:
+        """Handle jobs until the run stops or reaches the end. Return the error that ends it, if any."""
+        current_worker.set(self)
+        with self._keeper.keeping(self):
+            return await self._work()
+
+    async def _work(self) -> BaseException | None:
+        engine, failure = self._engine, None
+        while failure is None and not self._run.is_stopping:
+            if engine.fetched:
+                failure = await self._step()
+            elif engine.membership.at_end:
+                break
+            else:
+                await self._await_jobs()
+        return failure
+
+    def _fetch(self, timeout_ms: int, records_max: int) -> None:
+        """Store the outcomes and, unless the run is stopping, fetch jobs."""
+        run, engine = self._run, self._engine
+        try:
+            if run.is_stopping:
+                engine.return_fetched()
+                engine.exchange()
+            else:
+                engine.fetch(timeout_ms, records_max)
+        except InvalidRecordStateError as error:
+            run.log.warn("late acknowledgements", "jobs may be handled again: %s", error)
+        missed, engine.missed = engine.missed, 0
+        run.recorder.add_missed(missed)
+
+    async def _step(self) -> BaseException | None:
+        """Handle the fetched jobs, and store their outcomes together with the next fetch."""
+        run, engine, failure, dead = self._run, self._engine, None, 0
+        finished: list[Job] = []
+        now_ns = run.clock.monotonic_ns
+        times_ns = [now_ns()]
+        self.is_busy = True
+        self._keeper.wake()
+        while not run.is_stopping and (job := engine.take()) is not None:
+            outcome, delay_ms, error, failure = await self._attempt(job)
+            engine.finish(job, outcome, delay_ms, error)
+            times_ns.append(now_ns())
+            if outcome in (ACCEPT, REJECT):
+                finished.append(job)
+                dead += outcome == REJECT
+            if failure is not None:
+                run.stop()
+        self.is_busy = False
+        await self._call(partial(self._fetch, 0, engine.paced_size()))
+        if finished:
+            run.recorder.add_poll(finished, times_ns[0] // 1_000, times_ns[-1] // 1_000, dead, 0, times_ns)
+        return failure
+
+    async def _attempt(self, stored: Job) -> _Attempt:
+        run, self._stored = self._run, stored
+        try:
+            job = await self._deserialized(stored)
+        except DeserializationError as error:
+            return await self._give_up(stored, error)
+        except SchemaRegistryUnavailableError as error:
+            run.log.warn("waits for the schema registry", "waiting for the schema registry: %s", error)
+            await self._call(partial(self._keeper.runtime.waiter().wait, SLICE_MS))
+            return RETURN, 0, None, None
+        except BaseException as failure:
+            return RETURN, 0, None, failure
+        try:
+            result = run.handler(job)
+            if self.awaited and isinstance(result, self.awaited):
+                result = await result
+        except Exception as error:
+            return await self._after_error(job, error)
+        except SystemExit as failure:  # the job ends its worker, so the attempt counts
+            return RELEASE, 0, None, failure
+        except BaseException as failure:  # a cancellation
+            return RETURN, 0, None, failure
+        if result is not None:
+            try:
+                check_finished("handler", run.handler, result)
+            except StreamlogError as failure:
+                return RETURN, 0, None, failure
+        return ACCEPT, 0, None, None
+
+    async def _after_error(self, job: Job, error: Exception) -> _Attempt:
+        policy = self._run.policy
+        if job.delivery_count >= min(
+            policy.retries + 1, self._engine.membership.group_config.delivery_count_limit
+        ):
+            return await self._give_up(job, error)
+        delay_ms = policy.delay_ms(job.delivery_count)
+        message = "%s failed and will be retried in %g s: %s"
+        self._run.log.warn("retries", message, describe_job(job), delay_ms / 1000, describe_error(error))
+        return RELEASE, delay_ms, error, None
+
+    async def _give_up(self, job: Job, error: Exception) -> _Attempt:
+        """Apply `on_error` to a job without attempts left. If that ends the run, the job stays in the queue."""
+        policy = self._run.policy
+        if policy.raises(error):
+            return RETURN, 0, None, error
+        if callable(policy.on_error):
+            try:
+                result = policy.on_error(job, error)
+                if isinstance(result, self.awaited):
+                    result = await result
+                check_finished("on_error", policy.on_error, result)
+            except BaseException as failure:
+                return RETURN, 0, None, failure
+        if self._engine.membership.group_config.dead_letters is None:
+            message = "%s failed and will not be retried: %s"
+            self._run.log.warn("skipped jobs", message, describe_job(job), describe_error(error))
+        return REJECT, 0, error, None
+
+    def stored(self, record: Record) -> Record:
+        """Implement `RecordSource`, for dead letters that an `on_error` function writes."""
+        return self._stored or record
+
+    def keep_locks(self) -> None:
+        """Do the work of invariant 2, in the keeper's thread."""
+        engine, now_us = self._engine, self._run.clock.monotonic_us()
+        if not engine.is_overdue:
+            return
+        lock_us = 1_000 * engine.membership.group_config.record_lock_duration_ms
+        renews = now_us - max(engine.fetched_us, self._renewed_us) >= lock_us // 3
+        try:
+            engine.return_fetched()
+            engine.exchange(renews=renews)
+            self._renewed_us = now_us if renews else self._renewed_us
+        except StreamlogError as error:
+            if not engine.closed:
+                self._run.log.warn("late acknowledgements", "jobs may be handled again: %s", error)
+
+
+_Attempt = tuple[int, int, Exception | None, BaseException | None]
+"""A job's outcome, its delay, the error for its dead letter, and the error that ends the run."""
+
+
+class LockKeeper:
+    """The thread that checks the busy workers of a run. It sleeps while all are idle."""
+
+    def __init__(self, runtime: Runtime) -> None:
+        self.runtime = runtime
+        self._workers: dict[QueueWorker, None] = {}
+        self._is_awake = False
+        self._service = Service(runtime, "streamlog-locks", self._check)
+
+    @contextmanager
+    def keeping(self, worker: QueueWorker) -> Iterator[None]:
+        self._workers[worker] = None
+        try:
+            yield
+        finally:
+            del self._workers[worker]
+
+    def wake(self) -> None:
+        """Call this after a worker has become busy."""
+        if not self._is_awake:
+            self._is_awake = True
+            self._service.wake()
+
+    def stop(self) -> None:
+        self._service.stop()
+
+    def _check(self, now_ms: int) -> int | None:
+        self._is_awake = False  # first, so that a worker that is missed below wakes the thread
+        busy = [worker for worker in self._workers.copy() if worker.is_busy]
+        if not busy and not self._service.was_woken:
+            return None
+        self._is_awake = True
+        for worker in busy:
+            worker.keep_locks()
+        return now_ms + CHECK_MS
+
+
+class QueueRun(GroupRun):
+    """One call of `ShareGroup.run`, whose workers are threads."""
+
+    def execute(self, make_member: Callable[[], Any], take_turns: bool) -> None:
+        """Run the workers until they stop."""
+        self._make_member, self._keeper = make_member, LockKeeper(self._runtime)
+        self._idle_turn: Any = self._runtime.lock() if take_turns else nullcontext()
+        try:
+            self.run(None)
+        finally:
+            self._keeper.stop()
+
+    def member_options(self, options: Mapping[str, Any]) -> list[dict[str, Any]]:
+        return [{}] * self.workers
+
+    def _new_member(self, options: Mapping[str, Any]) -> Any:
+        return self._make_member()
+
+    def _consume(self, consumer: Any) -> None:
+        worker = QueueWorker(self, share_engine_of(consumer), self._keeper, self._idle_turn)
+        if (failure := complete(worker.work())) is not None:
+            raise failure
+        self.stop()  # the group has reached the end for one worker, and so for all

@@ -1,0 +1,89 @@
+"""Share groups as in-process clients and the listener reach them: requests, lookups and the bounds of logs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
+
+from msgspec.structs import replace
+
+from streamlog.broker.partitions.reading import end_for, settled_view_of
+from streamlog.broker.requests.api import ShareRequest
+from streamlog.cluster import coordinator_client
+from streamlog.config import ConsumerConfig
+from streamlog.config.share_config import ShareGroupConfig
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
+from streamlog.core.coordinator_partition import coordinator_partition
+from streamlog.core.share.share_events import LogRange, StartTopics
+from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from streamlog.broker.partitions.partition import Partition
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.cluster.sharing.guest import Guest
+    from streamlog.core.replica.replica import ReplicaState
+    from streamlog.core.share.share_state import ShareSettings
+
+Brokers: TypeAlias = "BrokerCluster | Guest"
+REQUEST_MS: Final = 60_000
+EPOCHS_MAX: Final = 64
+
+
+def call(cluster: Brokers, group_id: str, event: object, timeout_ms: int = REQUEST_MS) -> Any:
+    """Send an event of `core.share.share_events` to a group's coordinator, with retries. Return the reply."""
+    send = partial(cluster.call_share, ShareRequest(group_id, event))
+    return coordinator_client.retry_coordinator(cluster, send, timeout_ms)
+
+
+def state_partition(cluster: Brokers, group_id: str) -> TopicPartition:
+    """Return the partition that changes whenever records of the group are released."""
+    count = len(cluster.topic(SHARE_STATE_TOPIC).partitions)
+    return TopicPartition(SHARE_STATE_TOPIC, coordinator_partition(group_id, count))
+
+
+def log_range(partition: Partition, view: ReplicaState, isolation_level: str) -> LogRange:
+    """Return the offsets that a group may read from a leader."""
+    epochs: tuple[tuple[int, int], ...] = ()
+    if view.leader_epoch:
+        epochs = tuple(
+            entry for entry in partition.epochs.entries[-EPOCHS_MAX:] if entry[0] <= view.leader_epoch
+        )
+        if not epochs or epochs[-1][0] < view.leader_epoch:
+            epochs += ((view.leader_epoch, view.log_end_offset),)
+    tp = TopicPartition(partition.topic, partition.number)
+    return LogRange(tp, partition.topic_id, view.log_start_offset, end_for(view, isolation_level), epochs)
+
+
+def start_event(cluster: Brokers, settings: ShareSettings, topics: Iterable[str]) -> StartTopics | None:
+    """Return the event that applies `auto_offset_reset` to the topics that are new to a group, if there are any."""
+    new = tuple(topic for topic in topics if topic not in settings.topics)
+    if not new:
+        return None
+    config, ranges = ShareGroupConfig().with_stored(settings.options), []
+    back_ms = ConsumerConfig(auto_offset_reset=config.auto_offset_reset).auto_offset_reset_ms
+    for image in filter(None, map(cluster.topics.get, new)):
+        for number in range(len(image.partitions)):
+            partition = cluster.partition(image.name, number)
+            log = log_range(partition, settled_view_of(partition), config.isolation_level)
+            if config.auto_offset_reset == "earliest":
+                log = replace(log, end=log.start)
+            elif back_ms is not None:
+                since_ms = max(0, cluster.runtime.clock.wall_ms() - back_ms)
+                found = cluster.leader_of(partition).reader.offset_for_timestamp(partition, since_ms)
+                log = log if found is None else replace(log, end=found.offset)
+            ranges.append(log)
+    return StartTopics(new, ranges)
+
+
+def group_names(cluster: BrokerCluster) -> list[str]:
+    """Return the sorted names of all share groups. Raises a retriable error if a coordinator is missing."""
+    image = cluster.topics.get(SHARE_STATE_TOPIC)
+    names = []
+    for number in range(0 if image is None else len(image.partitions)):
+        broker = cluster.leader(SHARE_STATE_TOPIC, number)
+        shard = broker.coordinators.of(ShareRequest).load(broker.partition(SHARE_STATE_TOPIC, number))
+        names += [
+            name for name, hosted in shard.machines.copy().items() if hosted.machine.state.settings.topics
+        ]
+    return sorted(names)

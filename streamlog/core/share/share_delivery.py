@@ -1,0 +1,116 @@
+"""The rules for which records a member acquires.
+
+1. In each partition, released records that are due come before new ones.
+2. From half the delivery limit on, records are delivered in ever smaller groups, and alone on the last attempt.
+3. A suspect, whose holder's process died, is delivered alone. On its last attempt, it is the only record of
+   the group in its process, so that a crash identifies it.
+4. Records that wait for a retry hold no lock, and so delay no others until there are `WAITING_SPANS_MAX`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from streamlog.core.share.share_state import Span
+
+if TYPE_CHECKING:
+    from streamlog.core.share.share_draft import ShareDraft
+    from streamlog.core.share.share_events import LogRange, ShareFetch
+    from streamlog.record import TopicPartition
+
+WAITING_SPANS_MAX: Final = 100_000
+"""A partition with this many waiting spans delivers no new records, which bounds its memory."""
+LETTERS_MAX: Final = 100
+"""The number of dead records of a partition that a member takes at a time."""
+
+
+def acquire(draft: ShareDraft, request: ShareFetch, ranges: list[LogRange]) -> None:
+    """Lock records for a member."""
+    if request.member is not None:
+        for log in ranges:
+            if draft.partitions[log.partition].dying:
+                _acquire_dying(draft, request, log.partition)
+        if request.records_max:
+            ranges = _isolating_suspects(draft, request.member.incarnation, ranges)
+    left = request.records_max
+    for log in ranges:
+        if left > 0:
+            left = _acquire_from(draft, request, log, left)
+
+
+def _isolating_suspects(draft: ShareDraft, incarnation: str, ranges: list[LogRange]) -> list[LogRange]:
+    """Return the ranges from which a process may acquire under rule 3."""
+    limit = draft.config.delivery_count_limit
+    held = draft.held_in_process(incarnation)
+    if any(span.is_suspect and span.deliveries >= limit for span in held):
+        return []
+    for log in ranges:
+        waiting = draft.partitions[log.partition].waiting
+        if waiting and waiting[0].is_suspect and waiting[0].deliveries >= limit - 1:
+            return [] if held else [log]
+    return ranges
+
+
+def _group_size(span: Span, limit: int) -> int | None:
+    """Return how many records of a span may be delivered together, and with no others, or None for any."""
+    if span.is_suspect or span.deliveries >= limit - 1:
+        return 1
+    excess = span.deliveries - max(2, (limit + 1) // 2)
+    return None if excess < 0 else max(1, len(span) >> excess + 1)
+
+
+def _acquire_from(draft: ShareDraft, request: ShareFetch, log: LogRange, left: int) -> int:
+    """Lock up to `left` records of one partition, and return how many more the request may get."""
+    tp, config = log.partition, draft.config
+    partition = draft.partitions[tp]
+    waiting, next_offset = partition.waiting, partition.next_offset
+    if not waiting and next_offset >= log.end:
+        return left
+    locks_left = config.partition_max_record_locks - sum(map(len, partition.held))
+    taken: list[Span] = []
+    used = 0
+    rest: tuple[Span, ...] = ()
+    while left > 0 and locks_left > 0:
+        is_retry = used < len(waiting) and waiting[used].due_ms <= draft.wall_ms
+        if not is_retry and (next_offset >= log.end or len(waiting) >= WAITING_SPANS_MAX):
+            break
+        span = waiting[used] if is_retry else Span(0, next_offset, log.end, 0)
+        size = _group_size(span, config.delivery_count_limit)
+        if size is not None and left < request.records_max:
+            break
+        count = min(size or len(span), left, left if log.may_exceed_locks else locks_left)
+        end = span.first + count
+        taken.append(draft.held_by(request, span.between(span.first, end)))
+        left, locks_left = left - count if size is None else 0, locks_left - count
+        if not is_retry:
+            next_offset = end
+            continue
+        used += 1
+        rest = _remove_front(draft, tp, span, end)
+    if taken:
+        held = (*partition.held, *taken)
+        draft.set_partition(
+            tp, replace(partition, next_offset=next_offset, held=held, waiting=rest + waiting[used:])
+        )
+    return left
+
+
+def _acquire_dying(draft: ShareDraft, request: ShareFetch, tp: TopicPartition) -> None:
+    partition = draft.partitions[tp]
+    held, dying, left = partition.held, partition.dying, LETTERS_MAX
+    while dying and left:
+        span = dying[0].between(dying[0].first, min(dying[0].end, dying[0].first + left))
+        held, left = (*held, draft.held_by(request, span)), left - len(span)
+        dying = _remove_front(draft, tp, dying[0], span.end) + dying[1:]
+    draft.set_partition(tp, replace(partition, held=held, dying=dying))
+
+
+def _remove_front(draft: ShareDraft, tp: TopicPartition, span: Span, end: int) -> tuple[Span, ...]:
+    """Store a span without its records before `end`, and return what is left of it."""
+    draft.store_span(tp, span.first, None)
+    if end == span.end:
+        return ()
+    draft.store_span(tp, end, rest := span.between(end, span.end))
+    return (rest,)

@@ -1,0 +1,306 @@
+"""The changes that one event makes to a share group, and the rules for records that stop being held.
+
+    held --accept, gap-----------------------------------> finished
+         --release, expiry, death of its process--> waiting, or at the delivery limit:
+         --reject---------------------------------> dead --its letter is written, if there is a topic--> finished
+
+Source: KIP-932.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right, insort
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Final
+
+from msgspec.structs import replace
+
+from streamlog.core.share import share_events as events
+from streamlog.core.share.share_records import MEMBER, PARTITION, SETTINGS, SPAN, encode
+from streamlog.core.share.share_state import ShareMember, SharePartition, ShareSettings, ShareState, Span
+from streamlog.errors.wording import plural
+
+if TYPE_CHECKING:
+    from streamlog.config.share_config import ShareGroupConfig
+    from streamlog.record import TopicPartition
+
+GRACE_MS: Final = 2_000
+SUSPECT_DUE_MS: Final = -1
+"""Sorts suspects before all other waiting records."""
+
+
+class ShareDraft:
+    """A mutable copy of a group's state, with the records that store its changes."""
+
+    def __init__(
+        self, group_id: str, state: ShareState, config: ShareGroupConfig, now_ms: int, wall_ms: int
+    ) -> None:
+        self.group_id, self.config, self.now_ms, self.wall_ms = group_id, config, now_ms, wall_ms
+        self.settings, self.members, self.epoch = state.settings, state.members, state.epoch
+        self.partitions = state.partitions.copy()
+        self.deadline_ms = state.deadline_ms
+        self.records: dict[tuple[int, str, str, int, int], Any] = {}
+        self.warnings: list[tuple[str, str]] = []
+        """The kind and the text of each message for the log."""
+        self.missed = 0
+
+    def state(self) -> ShareState:
+        return ShareState(self.settings, self.members, self.partitions, self.epoch, self.deadline_ms)
+
+    def encoded_records(self) -> list[tuple[bytes, bytes | None]]:
+        return [
+            (encode(key), None if value is None else encode(value)) for key, value in self.records.items()
+        ]
+
+    # -- storing ---------------------------------------------------------------------------------------------
+
+    def set_settings(self, settings: ShareSettings) -> None:
+        if settings != self.settings:
+            self.settings = settings
+            self.records[SETTINGS, self.group_id, "", 0, 0] = (
+                None if settings == ShareSettings() else settings
+            )
+
+    def set_member(self, member_id: str, member: ShareMember | None) -> None:
+        """Add, change or remove a member. Kafka clients are not stored: they rejoin a new coordinator."""
+        self.members = self.members.copy()
+        either = member or self.members.pop(member_id, None)
+        if member is not None:
+            self.members[member_id] = member
+        if either is not None and either.incarnation:
+            self.records[MEMBER, self.group_id, member_id, 0, 0] = member
+
+    def set_partition(self, tp: TopicPartition, partition: SharePartition) -> None:
+        self.partitions[tp] = partition
+        self.records[PARTITION, self.group_id, tp[0], tp[1], 0] = replace(partition, waiting=(), dying=())
+
+    def store_span(self, tp: TopicPartition, first: int, span: Span | None) -> None:
+        self.records[SPAN, self.group_id, tp[0], tp[1], first] = span
+
+    def drop_partition(self, tp: TopicPartition) -> None:
+        partition = self.partitions.pop(tp)
+        self.records[PARTITION, self.group_id, tp[0], tp[1], 0] = None
+        for span in partition.waiting + partition.dying:
+            self.store_span(tp, span.first, None)
+
+    def deadline_in(self, duration_ms: int) -> int:
+        """Return the end of a lock or session that starts now, and make sure that it is checked."""
+        end_ms = self.now_ms + duration_ms
+        if self.deadline_ms is None or end_ms < self.deadline_ms:
+            self.deadline_ms = end_ms
+        return end_ms
+
+    # -- the log ---------------------------------------------------------------------------------------------
+
+    def follow_log(self, log: events.LogRange) -> bool:
+        """Adapt to recreation, truncation, retention and gaps. Return False if the range is out of date."""
+        tp, epoch = log.partition, log.epochs[-1][0] if log.epochs else 0
+        partition = self.partitions.get(tp)
+        if partition is None or partition.topic_id != log.topic_id:
+            if partition is not None:
+                self.drop_partition(tp)
+            self.set_partition(tp, partition := SharePartition(log.topic_id, epoch, 0, 0))
+        if epoch < partition.leader_epoch:
+            return False
+        if epoch > partition.leader_epoch or log.start > partition.log_start_offset:
+            later = [offset for number, offset in log.epochs if number > partition.leader_epoch]
+            self._cut(
+                tp, epoch, max(log.start, partition.log_start_offset), min([partition.next_offset, *later])
+            )
+            partition = self.partitions[tp]
+        if log.gap[0] <= partition.next_offset < log.gap[1]:
+            self.set_partition(tp, replace(partition, next_offset=log.gap[1]))
+        return True
+
+    def _cut(self, tp: TopicPartition, epoch: int, start: int, end: int) -> None:
+        """Limit a partition's spans to a range. Held records before it stay, as their holder has read them."""
+        partition = self.partitions[tp]
+        if end < partition.next_offset:
+            self.warnings.append(
+                ("truncations", f"{tp} lost its records from offset {end} on in an election")
+            )
+        outside = {
+            span for span in partition.waiting + partition.dying if span.first < start or span.end > end
+        }
+        for span in sorted(outside):
+            self.store_span(tp, span.first, None)
+        waiting, dying = (
+            tuple(span for span in spans if span not in outside) for spans in partition.unfinished[1:]
+        )
+        self.partitions[tp] = SharePartition(
+            partition.topic_id, epoch, start, max(start, end), partition.dead, (), waiting, dying
+        )
+        self.place(tp, _before(end, [*partition.held, *sorted(outside)]), missed=max(0, start - end))
+
+    # -- held records ----------------------------------------------------------------------------------------
+
+    def place(self, tp: TopicPartition, spans: Iterable[Span], dead: int = 0, missed: int = 0) -> None:
+        """Replace a partition's held spans. Those without a member go back to wait."""
+        partition = self.partitions[tp]
+        start, held, waiting, dying = partition.log_start_offset, [], None, []
+        for span in spans:
+            if span.member_id:
+                held.append(span)
+                continue
+            if span.first < start:
+                missed += min(start, span.end) - span.first
+                if span.end <= start:
+                    continue
+                span = span.between(start, span.end)
+            self.store_span(tp, span.first, span)
+            if span.cause:
+                dying.append(span)
+            else:
+                waiting = waiting or list(partition.waiting)
+                insort(waiting, span)
+        if waiting or dying:
+            partition = replace(
+                partition, waiting=tuple(waiting or partition.waiting), dying=(*partition.dying, *dying)
+            )
+        self.set_partition(tp, replace(partition, held=tuple(held), dead=partition.dead + dead))
+        if missed:
+            self.missed += missed
+            text = f"up to {plural(missed, 'record')} of {tp} were deleted before they were acknowledged"
+            self.warnings.append(("deleted jobs", text))
+
+    def _settle(self, tp: TopicPartition, outcomes: list[tuple[Span, Span]]) -> None:
+        """Replace the held spans, given each one before and after. Count those that have died."""
+        spans, dead = [], 0
+        for before, span in outcomes:
+            if span.cause and not before.cause:
+                dead += len(span)
+                if self.config.dead_letters is None:
+                    what = f"{plural(len(span), 'job')} of {tp} at offset {span.first}"
+                    self.warnings.append(("dead jobs", f"dropped {what} without a dead letter: {span.cause}"))
+                    continue
+            spans.append(span)
+        self.place(tp, spans, dead)
+
+    def change_held(self, change: Callable[[Span], Span]) -> None:
+        """Apply a function to every held span. It returns the span itself to leave it unchanged."""
+        for tp, partition in self.partitions.items():
+            outcomes = [(span, change(span)) for span in partition.held]
+            if any(before is not after for before, after in outcomes):
+                self._settle(tp, outcomes)
+
+    def acknowledge(self, request: events.ShareFetch, ranges: list[events.Acknowledgement]) -> bool:
+        """Apply the acknowledgements of one partition. If an offset is not held, change nothing and return False."""
+        tp, member_id = ranges[0].partition, request.member_id
+        partition = self.partitions.get(tp)
+        if partition is None:
+            return False
+        outcomes = [(span, span) for span in partition.held if span.member_id != member_id]
+        own = sorted([span for span in partition.held if span.member_id == member_id], key=_first)
+        for given in ranges:
+            offset = given.first
+            while offset < given.end:
+                index = bisect_right(own, offset, key=_first) - 1
+                if index < 0 or own[index].end <= offset or given.topic_id != partition.topic_id:
+                    return False
+                span = own[index]
+                end = min(span.end, given.end)
+                rests = (span.first, offset), (end, span.end)
+                own[index : index + 1] = [span.between(*rest) for rest in rests if rest[0] < rest[1]]
+                if given.outcome > events.ACCEPT:
+                    outcomes.append((span, self._after(request, given, span.between(offset, end))))
+                offset = end
+        self._settle(tp, outcomes + [(span, span) for span in own])
+        return True
+
+    def _after(self, request: events.ShareFetch, given: events.Acknowledgement, span: Span) -> Span:
+        if given.outcome == events.RENEW:
+            return self.renewed(span, request.has_grace)
+        if given.outcome == events.RETURN or span.cause:
+            return returned(span)
+        if given.outcome == events.REJECT:
+            after = Span(0, span.first, span.end, span.deliveries, False, "rejected by a consumer")
+        else:
+            after = self.released(span, "released", given.delay_ms)
+        # An in-process member writes the letters of its own records, because it knows their errors.
+        return self.held_by(request, after) if after.cause and request.member is not None else after
+
+    def held_by(self, request: events.ShareFetch, span: Span) -> Span:
+        """Lock a span. That counts as a delivery unless its records are dead."""
+        return replace(
+            span,
+            deliveries=span.deliveries + (not span.cause),
+            member_id=request.member_id,
+            sequence=request.sequence,
+            expires_ms=self.deadline_in(self.config.record_lock_duration_ms),
+            has_grace=request.has_grace,
+        )
+
+    def renewed(self, span: Span, has_grace: bool) -> Span:
+        return replace(
+            span, expires_ms=self.deadline_in(self.config.record_lock_duration_ms), has_grace=has_grace
+        )
+
+    def released(self, span: Span, reason: str, delay_ms: int = 0) -> Span:
+        """Return a span after a delivery that failed."""
+        cause = span.cause
+        if not cause and span.deliveries >= self.config.delivery_count_limit:
+            cause = f"{reason} at the delivery limit of {self.config.delivery_count_limit}"
+        return Span(delay_ms and self.wall_ms + delay_ms, span.first, span.end, span.deliveries, False, cause)
+
+    def release_member(self, member_id: str) -> None:
+        self.change_held(
+            lambda span: self.released(span, "its consumer closed") if span.member_id == member_id else span
+        )
+
+    def held_in_process(self, incarnation: str) -> list[Span]:
+        """Return the spans that a process is working on."""
+        own = {name for name, member in self.members.items() if member.incarnation == incarnation}
+        every = (span for partition in self.partitions.values() for span in partition.held)
+        return [span for span in every if span.member_id in own and not span.cause]
+
+    def end_process(self, incarnation: str) -> None:
+        """Remove the members of a dead process. A record dies with it only if it was the process's only one."""
+        own = [name for name, member in self.members.items() if member.incarnation == incarnation]
+        was_alone = sum(map(len, self.held_in_process(incarnation))) == 1
+        limit = self.config.delivery_count_limit
+
+        def change(span: Span) -> Span:
+            if span.member_id not in own:
+                return span
+            if span.cause or (was_alone and span.deliveries >= limit):
+                return self.released(span, "its worker's process died")
+            return Span(SUSPECT_DUE_MS, span.first, span.end, min(span.deliveries, limit - 1), True)
+
+        self.change_held(change)
+        for member_id in own:
+            self.set_member(member_id, None)
+
+    def expire(self) -> None:
+        """End the locks and sessions that have expired, and compute the next deadline."""
+
+        def change(span: Span) -> Span:
+            if span.expires_ms > self.now_ms:
+                return span
+            if span.has_grace:
+                return replace(span, expires_ms=self.now_ms + GRACE_MS, has_grace=False)
+            return self.released(span, "its lock expired")
+
+        self.change_held(change)
+        deadlines = [span.expires_ms for partition in self.partitions.values() for span in partition.held]
+        for member_id, member in self.members.items():
+            if member.expires_ms is not None and member.expires_ms <= self.now_ms:
+                self.set_member(member_id, None)
+                self.epoch += 1
+            elif member.expires_ms is not None:
+                deadlines.append(member.expires_ms)
+        self.deadline_ms = min(deadlines, default=None)
+
+
+def returned(span: Span) -> Span:
+    """Return a held span as it was before its delivery."""
+    return Span(
+        span.due_ms, span.first, span.end, span.deliveries - (not span.cause), span.is_suspect, span.cause
+    )
+
+
+def _first(span: Span) -> int:
+    return span.first
+
+
+def _before(end: int, spans: list[Span]) -> list[Span]:
+    return [span.between(span.first, min(span.end, end)) for span in spans if span.first < end]

@@ -1,0 +1,170 @@
+"""The requests to a share group's state machine, and their replies. All ranges exclude their end.
+
+The machine never reads a log. Members report the bounds of the logs, read the offsets that they acquire, and
+acknowledge those without a visible record as gaps.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from streamlog.core.share.share_state import ShareMember, ShareSettings
+from streamlog.record import TopicPartition
+
+GAP: Final = 0
+ACCEPT: Final = 1
+RELEASE: Final = 2
+REJECT: Final = 3
+RENEW: Final = 4
+RETURN: Final = 5
+"""Not in Kafka: release records that the application has not seen, without counting the delivery."""
+
+
+class LogRange(msgspec.Struct, frozen=True, array_like=True):
+    """The offsets that a member can read in a partition."""
+
+    partition: TopicPartition
+    topic_id: str
+    start: int
+    end: int
+    epochs: tuple[tuple[int, int], ...] = ()
+    """The latest leader epochs with their start offsets, which reveal a truncation."""
+    gap: tuple[int, int] = (0, 0)
+    """A range that is known to have no visible records."""
+    may_exceed_locks: bool = False
+    """Whether one acquisition may pass the limit of locks, so that a batch is delivered whole."""
+
+
+class Acknowledgement(msgspec.Struct, array_like=True):
+    """The outcome of consecutive records."""
+
+    partition: TopicPartition
+    topic_id: str
+    first: int
+    end: int
+    outcome: Annotated[int, msgspec.Meta(ge=GAP, le=RETURN)]
+    delay_ms: int = 0
+
+
+class ShareFetch(msgspec.Struct, frozen=True, array_like=True):
+    """Acknowledge records, and then acquire up to `records_max` from `ranges`, in their order."""
+
+    member_id: str
+    acknowledgements: list[Acknowledgement] = []
+    ranges: list[LogRange] = []
+    records_max: int = 0
+    member: ShareMember | None = None
+    """An in-process member, which joins with this request. It also acquires the dead records of `ranges`."""
+    sequence: int = 0
+    """If an in-process member repeats a number, it gets the same reply, and nothing changes."""
+    renews: bool = False
+    """Whether to renew all of the member's locks."""
+    has_grace: bool = False
+    """Whether a thread renews the locks, so that a pause of the whole process must not end them."""
+    leaves: bool = False
+    """Whether to release the member's other records afterwards. An in-process member also leaves the group."""
+
+
+class Acquired(msgspec.Struct, frozen=True, array_like=True):
+    """Records that a member now holds. If there is a `cause`, it must write their letters and accept them."""
+
+    partition: TopicPartition
+    first: int
+    end: int
+    delivery_count: int
+    cause: str
+
+
+class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
+    acquired: list[Acquired]
+    rejected: tuple[TopicPartition, ...]
+    """The partitions in which an offset was not held, so that none of their acknowledgements took effect."""
+    options: dict[str, str]
+    next_due_ms: int | None = None
+    """If nothing was acquired, the wall-clock time of the next retry in the ranges."""
+    is_finished: bool = False
+    """Whether all records in the ranges are finished."""
+    missed: int = 0
+    """The number of unfinished offsets that were found to be deleted from their logs."""
+
+
+class ShareGroupHeartbeat(msgspec.Struct, frozen=True):
+    """A Kafka client joins (epoch 0), stays or leaves (epoch -1). The reply is its `ShareMember`."""
+
+    member_id: str
+    epoch: int
+    topics: tuple[str, ...] | None = None
+    client_id: str = ""
+    client_host: str = ""
+    rack: str | None = None
+
+
+class ConfigureShareGroup(msgspec.Struct, frozen=True):
+    """Change options, where None resets one. The reply is the `ShareSettings`."""
+
+    changes: dict[str, str | None] = {}
+    defaults: dict[str, str] = {}
+    """Values for the options that are not set."""
+
+
+class StartTopics(msgspec.Struct, frozen=True):
+    """Start those topics that are new to the group at the ends of `ranges`. Later partitions are read whole."""
+
+    topics: tuple[str, ...]
+    ranges: list[LogRange]
+
+
+class DropTopic(msgspec.Struct, frozen=True):
+    """Discard the progress in a deleted topic, but not in its successor with the id `kept_id`."""
+
+    topic: str
+    kept_id: str
+
+
+class EndProcess(msgspec.Struct, frozen=True):
+    """Remove the members of a process that has died."""
+
+    incarnation: str
+
+
+class RecoverShareGroup(msgspec.Struct, frozen=True):
+    """Release the stored locks after loading, except those of processes that have outlived an owner."""
+
+    dead: tuple[str, ...]
+    surviving: tuple[str, ...]
+
+
+class DeleteShareGroup(msgspec.Struct, frozen=True):
+    """Delete a group that has no members."""
+
+
+class DescribeShareGroup(msgspec.Struct, frozen=True):
+    """Request a `ShareGroupView`."""
+
+
+class SharePartitionView(msgspec.Struct, frozen=True):
+    """A summary of a group's progress in one partition."""
+
+    topic_id: str
+    start_offset: int
+    """The first unfinished offset."""
+    next_offset: int
+    released: int
+    """The number of records below `next_offset` that are due for a delivery or a dead letter."""
+    running: int
+    delayed: int
+    dead: int
+
+
+class ShareGroupView(msgspec.Struct, frozen=True):
+    settings: ShareSettings
+    epoch: int
+    members: dict[str, ShareMember]
+    partitions: dict[TopicPartition, SharePartitionView]
+
+    @property
+    def exists(self) -> bool:
+        """Whether the group has been used. As in Kafka, options alone do not create it."""
+        return bool(self.settings.topics or self.members or self.partitions)

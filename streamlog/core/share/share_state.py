@@ -1,0 +1,98 @@
+"""The state of a share group. All of it is immutable, so a decision is simply the next state.
+
+    log  |...finished, except for the spans...|next_offset...never delivered...|
+
+Finished records, whether accepted or archived, take no space.
+"""
+
+from __future__ import annotations
+
+from typing import ClassVar
+
+import msgspec
+
+from streamlog.record import TopicPartition
+
+
+class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
+    """Consecutive unfinished records with the same history. Spans sort in the order of their next delivery."""
+
+    due_ms: int
+    """The wall-clock time from which the records may be delivered."""
+    first: int
+    end: int
+    deliveries: int
+    is_suspect: bool = False
+    """Whether the last delivery ended with the death of the holder's process."""
+    cause: str = ""
+    """Why the records are dead. If set, they only wait for their dead letters to be written."""
+    member_id: str = ""
+    sequence: int = 0
+    """The sequence number of the member's request that acquired the records."""
+    expires_ms: int = 0
+    has_grace: bool = False
+    """Whether the holder gets one more chance to renew the lock when it expires."""
+
+    def __len__(self) -> int:
+        return self.end - self.first
+
+    def between(self, first: int, end: int) -> Span:
+        return msgspec.structs.replace(self, first=first, end=end)
+
+
+class SharePartition(msgspec.Struct, frozen=True, array_like=True):
+    """A group's progress in one partition."""
+
+    topic_id: str
+    leader_epoch: int
+    log_start_offset: int
+    next_offset: int
+    dead: int = 0
+    """The number of records that were rejected or reached the delivery limit."""
+    held: tuple[Span, ...] = ()
+    waiting: tuple[Span, ...] = ()
+    """The released records, sorted."""
+    dying: tuple[Span, ...] = ()
+    """The dead records whose letters no member is writing."""
+
+    @property
+    def unfinished(self) -> tuple[tuple[Span, ...], ...]:
+        return self.held, self.waiting, self.dying
+
+
+class ShareMember(msgspec.Struct, frozen=True, array_like=True):
+    """A member of a share group."""
+
+    is_static: ClassVar[bool] = False
+
+    topics: tuple[str, ...]
+    incarnation: str = ""
+    """The opening of the directory that an in-process member belongs to, or "" for a Kafka client."""
+    client_id: str = ""
+    sequence: int = 0
+    """The sequence number of its last request that changed a partition."""
+    rejected: tuple[TopicPartition, ...] = ()
+    """The partitions whose acknowledgements in that request were rejected."""
+    client_host: str = ""
+    rack: str | None = None
+    epoch: int = 0
+    expires_ms: int | None = None
+    """The end of a Kafka client's session. An in-process member stays until it leaves or its process ends."""
+
+
+class ShareSettings(msgspec.Struct, frozen=True, array_like=True):
+    """The options that were set, under Kafka's names, and the topics that the group has started to read."""
+
+    options: dict[str, str] = {}
+    topics: tuple[str, ...] = ()
+
+
+class ShareState(msgspec.Struct, frozen=True):
+    """A whole group."""
+
+    settings: ShareSettings = ShareSettings()
+    members: dict[str, ShareMember] = {}
+    partitions: dict[TopicPartition, SharePartition] = {}
+    epoch: int = 0
+    deadline_ms: int | None = None
+    """No lock or session expires before this time."""

@@ -1,0 +1,184 @@
+"""Share groups through the public API."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import streamlog
+from streamlog import errors
+from streamlog.testing import MovingClock
+from tests.waiting import until
+
+
+@pytest.fixture
+def clock():
+    return MovingClock()
+
+
+@pytest.fixture(params=[{}, {"shared": True}, {"brokers": 3}], ids=["exclusive", "shared", "replicated"])
+def cluster(request, tmp_path, clock):
+    with streamlog.open(tmp_path / "data", sync="off", runtime=clock.runtime(), **request.param) as opened:
+        opened.create_topic("jobs", partitions=2)
+        yield opened
+
+
+def send(cluster, numbers):
+    with cluster.producer() as producer:
+        for number in numbers:
+            producer.send("jobs", b"%d" % number, partition=number % 2)
+
+
+def queue(cluster, **options):
+    return cluster.share_group("workers", "jobs", value_deserializer=int, **options)
+
+
+def counts(jobs):
+    return sorted((job.value, job.delivery_count) for job in jobs)
+
+
+def letters(cluster):
+    return {
+        record.value: dict(record.headers)["__connect.errors.exception.message"].decode()
+        for partition in cluster.topic("dead")
+        for record in partition.read(0)
+    }
+
+
+def test_run_retries_writes_letters_and_takes_resent_jobs(cluster):
+    send(cluster, range(40))
+    attempts = Counter()
+
+    def handle(job):
+        attempts[job.value] += 1
+        if job.value == 7 or (job.value == 8 and job.delivery_count < 3):
+            raise ValueError("no route")
+
+    jobs = queue(cluster, dead_letters="dead")
+    report = jobs.run(handle, workers=4, backoff=0.001, stop_at_end=True)
+    assert attempts == dict.fromkeys(range(40), 1) | {7: 5, 8: 3}
+    assert (report.records, report.skipped, letters(cluster)) == (40, 1, {b"7": "no route"})
+    assert jobs.status() == streamlog.QueueStatus(0, 0, 0, 1, None, 0)
+    from streamlog.connectors import resend
+
+    resend(cluster, "dead")
+    again, others = [], []
+    jobs.run(again.append, stop_at_end=True)
+    cluster.share_group("others", "jobs").run(others.append, stop_at_end=True)
+    assert counts(again) == [(7, 1)] and len(others) == 40
+    assert cluster.share_groups == ["others", "workers"]
+
+
+def test_late_acknowledgement_changes_nothing(cluster, clock):
+    send(cluster, range(2))
+    jobs = queue(cluster, dead_letters="dead", record_lock_duration_ms=100_000)
+    with jobs.consumer() as late, jobs.consumer() as other:
+        expired = late.poll()
+        clock.advance(101)
+        held = other.poll(30)
+        with pytest.raises(errors.InvalidRecordStateError):
+            late.acknowledge(expired, "reject")
+        other.acknowledge(held)
+    assert {job.delivery_count for job in held} == {2} and letters(cluster) == {}
+
+
+def test_delayed_jobs_hold_no_locks(cluster, clock):
+    send(cluster, range(6))
+    jobs = queue(cluster, partition_max_record_locks=1)
+    with jobs.consumer() as consumer:
+        for first in (0, 2, 4):
+            assert counts(held := consumer.poll()) == [(first, 1), (first + 1, 1)]
+            consumer.acknowledge(held, "release", delay="1h")
+        assert consumer.poll(0) == [] and jobs.status().delayed == 6
+        clock.advance(3600)
+        assert {job.delivery_count for job in consumer.poll(30)} == {2}
+
+
+def test_slow_handler_keeps_its_lock_and_holds_up_no_other_job(cluster, clock):
+    send(cluster, range(200))
+    seen, may_finish = [], threading.Event()
+
+    def handle(job):
+        seen.append(job)
+        if job.value == 100:
+            may_finish.wait(60)
+
+    jobs = queue(cluster)
+    with ThreadPoolExecutor() as pool:
+        running = pool.submit(jobs.run, handle, workers=2, stop_at_end=True)
+        try:
+            until(lambda: len(seen) == 200 and jobs.status().running == 1)
+            if len(cluster.brokers) == 1:
+                clock.advance(3600)
+            assert jobs.status().running == 1
+        finally:
+            may_finish.set()
+        assert running.result().records == 200
+    assert counts(seen) == [(number, 1) for number in range(200)]
+
+
+def test_exception_in_a_loop_releases_only_its_job(cluster):
+    send(cluster, range(20))
+    done = []
+    with queue(cluster).consumer(stop_at_end=True) as consumer:
+        with pytest.raises(ZeroDivisionError):
+            for job in consumer:
+                done.append(1 / (job.value - 6) and job)
+        done += consumer
+    assert counts(done) == [(number, 1 + (number == 6)) for number in range(20)]
+
+
+def test_unreadable_job_dies_alone(cluster):
+    with cluster.producer() as producer:
+        producer.send("jobs", b"text", partition=0)
+    send(cluster, range(4))
+    seen = []
+    with pytest.raises(errors.DeserializationError):
+        queue(cluster).run(seen.append, on_error="raise", stop_at_end=True)
+    queue(cluster).run(seen.append, dead_letters="dead", stop_at_end=True)
+    assert counts(seen) == [(number, 1) for number in range(4)] and list(letters(cluster)) == [b"text"]
+
+
+def test_changes_of_the_topic_lose_nothing_silently(cluster, caplog):
+    send(cluster, range(4))
+    jobs, seen = queue(cluster, auto_offset_reset="latest"), []
+    send(cluster, range(4, 10))
+    cluster.topic("jobs")[0].delete_records(4)
+    assert jobs.run(seen.append, stop_at_end=True).missed == 2
+    until(lambda: "up to 2 records of jobs-0 were deleted" in caplog.text)
+    cluster.delete_topic("jobs")
+    cluster.create_topic("jobs", partitions=3)
+    send(cluster, range(10, 12))
+    jobs.run(seen.append, stop_at_end=True)
+    assert sorted(job.value for job in seen) == [5, 7, 8, 9, 10, 11]
+
+
+def test_scheduled_job_runs_when_it_is_due(cluster, clock):
+    jobs, seen = queue(cluster, value_serializer="json"), []
+    jobs.schedule("jobs", 1, delay=3600)
+    jobs.run(seen.append, stop_at_end=True)
+    assert seen == [] and jobs.status().delayed == 1
+    clock.advance(3600)
+    jobs.run(seen.append, stop_at_end=True)
+    assert counts(seen) == [(1, 1)] and jobs.status() == streamlog.QueueStatus(0, 0, 0, 0, None, 0)
+
+
+def test_reader_sees_the_stored_state(cluster):
+    send(cluster, range(6))
+    jobs = queue(cluster, delivery_count_limit=9)
+    with jobs.consumer() as consumer, streamlog.open(cluster.path, mode="r") as reader:
+        consumer.acknowledge(consumer.poll(max_records=3)[0], "release", delay=100)
+        stored = reader.share_group("workers")
+        until(lambda: stored.status().delayed == 1)
+        assert (stored.status().waiting, stored.status().running, stored.config.delivery_count_limit) == (
+            3,
+            2,
+            9,
+        )
+        with pytest.raises(errors.NonEmptyGroupError):
+            jobs.delete()
+    jobs.delete()
+    assert cluster.share_groups == [] and jobs.config.delivery_count_limit == 5
