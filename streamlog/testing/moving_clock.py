@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from streamlog.client.scheduling.mover import wake_movers
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
@@ -20,8 +21,8 @@ from streamlog.runtime.clock import SystemClock
 class MovingClock:
     """A clock that follows the system clock and that a test can move ahead.
 
-    Use it to test retention, transaction timeouts and offset expiry without waiting. Advancing the clock does
-    not evict members from consumer groups.
+    Use it to test retention, transaction timeouts, offset expiry and scheduled jobs without waiting.
+    Advancing the clock does not evict members from consumer groups.
 
     Example:
         ```python
@@ -81,6 +82,7 @@ class MovingClock:
         self._ahead_ns += int(seconds * 1_000_000_000)
         for cluster in list(self.clusters):
             _wake(cluster)
+        self._wake_queues()
 
     def set_wall_ms(self, wall_ms: int) -> None:
         """Set the wall-clock time, forward or back, without affecting monotonic time or deadlines.
@@ -89,6 +91,15 @@ class MovingClock:
             wall_ms: The new time, in milliseconds since the epoch.
         """
         self._wall_ahead_ns += (wall_ms - self.wall_ms()) * 1_000_000
+        self._wake_queues()
+
+    def _wake_queues(self) -> None:
+        """Wake the movers of scheduled jobs, and the share consumers, which watch their groups' state."""
+        wake_movers(self)
+        for broker in [broker for cluster in self.clusters for broker in cluster.brokers]:
+            for (topic, _), partition in broker.partitions.copy().items():
+                if topic == "__share_group_state":
+                    partition.notify()
 
     def runtime(self, seed: int | None = None) -> ThreadedRuntime:
         """Create a runtime that uses this clock.

@@ -35,7 +35,11 @@ from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.remote_clients.access_control import Operation, ResourceType
-from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC
+from streamlog.core.cluster.cluster_image import (
+    CONSUMER_OFFSETS_TOPIC,
+    SCHEDULE_PREFIX,
+    TRANSACTION_STATE_TOPIC,
+)
 from streamlog.core.group.consumer_protocol import decode_subscription
 from streamlog.core.group.group_state import State
 from streamlog.core.group.lag import partitions_read
@@ -331,7 +335,11 @@ def _hosted_groups(backend: BrokerCluster, groups: list[str] | None) -> list[Hos
     coordinator = backend.coordinator
     try:
         if groups is None:
-            return [hosted for hosted in coordinator.groups() if not hosted.machine.is_vacant]
+            return [
+                hosted
+                for hosted in coordinator.groups()
+                if not (hosted.machine.is_vacant or hosted.group_id.startswith(SCHEDULE_PREFIX))
+            ]
         return [hosted for name in groups if (hosted := coordinator.group(name)) is not None]
     except StreamlogError:
         return []  # `_stuck` then reports the groups as missing, so `settle` retries

@@ -28,7 +28,7 @@ from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, check_topic_options
 from streamlog.config import ConsumerConfig, ProducerConfig
-from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS
+from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, SCHEDULE_PREFIX
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidGroupIdError, InvalidTopicError, TopicAlreadyExistsError
 from streamlog.metrics import Metrics
@@ -600,7 +600,7 @@ class Cluster(
     def groups(self) -> list[str]:
         """The sorted names of all consumer groups that have members or committed offsets."""
         self._check_open()
-        return self._admin.groups()
+        return [name for name in self._admin.groups() if not name.startswith(SCHEDULE_PREFIX)]
 
     # -- metrics, maintenance and closing --------------------------------------------------------------------
 

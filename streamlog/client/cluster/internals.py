@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from streamlog.client.cluster.options import topic_overrides
 
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.runtime import Runtime
+
+ComponentT = TypeVar("ComponentT")
 
 
 def backend_of(cluster: Cluster) -> Backend:
@@ -107,6 +109,23 @@ def before_closing(cluster: Cluster, call: Callable[[], None]) -> Callable[[], N
     key = object()
     cluster._called_before_closing[key] = call
     return lambda: cluster._called_before_closing.pop(key, None) and None
+
+
+def component_of(cluster: Cluster, key: object, create: Callable[[Cluster], ComponentT]) -> ComponentT:
+    """Return the cluster's object for `key`, whose `close` method runs like a `before_closing` callback.
+
+    It is created on first use, and again in a forked child. `create` must have no side effects, because
+    concurrent callers may each run it.
+    """
+    close: Any = cluster._called_before_closing.get(key)
+    if close is None:
+        # Do not keep the handle of a private cluster alive, unless it holds the schema registry.
+        created: Any = create(
+            cluster if cluster._has_remote_schemas else getattr(cluster, "_cluster", cluster)
+        )
+        close = cluster._called_before_closing.setdefault(key, created.close)
+    component: ComponentT = close.__self__
+    return component
 
 
 def make_producer(

@@ -57,6 +57,8 @@ TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
 INTERNAL_TOPICS: Final = frozenset(
     {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state", "__cluster_metadata"}
 )
+SCHEDULE_PREFIX: Final = "_streamlog_scheduled-"
+"""The prefix of the topics of scheduled jobs, and of the consumer groups that elect their movers."""
 FLOW_TOPIC: Final = "_streamlog_flow"
 """The topic behind `Cluster.flow`. Clients create and write it, but it is hidden like an internal topic."""
 
@@ -124,7 +126,7 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     @property
     def is_hidden(self) -> bool:
         """Whether lists of topics and subscription patterns leave the topic out."""
-        return self.internal or self.name == FLOW_TOPIC
+        return self.internal or self.name == FLOW_TOPIC or self.name.startswith(SCHEDULE_PREFIX)
 
 
 # -- metadata records ----------------------------------------------------------------------------------------

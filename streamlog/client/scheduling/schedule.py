@@ -1,0 +1,229 @@
+"""The scheduled jobs of a share group. `stored` describes their format, and `mover` how they are enqueued."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import msgspec
+
+from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.cluster.internals import backend_of, component_of
+from streamlog.client.scheduling.index import Index, find_topic, is_remote, unreadable
+from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
+from streamlog.client.scheduling.stored import Summary, schedule_name, wall_us
+from streamlog.client.scheduling.writer import Writer, checked_due_us
+from streamlog.errors import (
+    ClusterLockedError,
+    StreamlogError,
+    StreamlogTimeoutError,
+    TopicAuthorizationError,
+    UnknownTopicOrPartitionError,
+)
+from streamlog.errors.kept_errors import fresh_copy
+from streamlog.runtime import call_all, forks
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping
+    from datetime import datetime, timedelta
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.core.cluster.cluster_image import TopicImage
+
+ResultT = TypeVar("ResultT")
+PAUSE_MS_MAX: Final = 20
+STATUS_TIMEOUT_MS: Final = 60_000
+
+
+class ScheduleStatus(msgspec.Struct, frozen=True):
+    """The number of waiting jobs, how many of them are due, and the earliest due time since the epoch."""
+
+    count: int
+    due_count: int
+    next_due_ms: int | None
+
+
+def schedule_of(cluster: Cluster, group_id: str) -> Schedule:
+    """Return a share group's schedule, without any I/O. A forked child must call this again."""
+    forks.notice()
+    return component_of(cluster, (Schedule, group_id), lambda owner: Schedule(owner, group_id))
+
+
+class Schedule:
+    """The scheduled jobs of one share group. It is thread-safe."""
+
+    def __init__(self, cluster: Cluster, group_id: str) -> None:
+        self._cluster, self._group_id, self._name = cluster, group_id, schedule_name(group_id)
+        self._backend = backend_of(cluster)
+        self._runtime = self._backend.runtime
+        self._process = os.getpid()
+        self._writer = Writer(cluster, self._name)
+        self._users_lock, self._index_lock = self._runtime.lock(), self._runtime.lock()
+        self._users: set[object] = set()
+        self._mover: Mover | None = None
+        self._index: Index | None = None
+        """A temporary index, for queries while this object has no elected mover."""
+
+    def add(
+        self,
+        topic: str,
+        value: Any = None,
+        key: Any = None,
+        *,
+        headers: Iterable[tuple[str, bytes | None]] | None = None,
+        partition: int | None = None,
+        delay: float | str | timedelta | None = None,
+        at: datetime | None = None,
+        producer_options: Mapping[str, Any] | None = None,
+    ) -> None:
+        """Store a record that is to be written to `topic` after `delay`, or at the time `at`."""
+        self._cluster._check_open()
+        self._backend.check_may_write("scheduling a job")
+        due_us = checked_due_us(wall_us(self._runtime), delay, at)
+        job = self._writer.job(topic, value, key, headers, partition, producer_options or {})
+        self._writer.write(job, due_us)
+        if due_us < wall_us(self._runtime) + 1000 * POLL_MS:
+            self._wake()
+
+    def start(self) -> Callable[[], None]:
+        """Move due jobs in the background, until every caller has called the function that it got."""
+        self._cluster._check_open()
+        self._backend.check_may_write("moving scheduled jobs")
+        user = object()
+        with self._users_lock:
+            self._mover = self._mover or Mover(self._cluster, self._name, self._group_id, self._index_lock)
+            self._mover.wake()
+            self._users.add(user)
+        return partial(self._stop, user)
+
+    def move_due(self, timeout_ms: int) -> None:
+        """Wait until every job that is due now is readable in its topic, or was rejected and postponed."""
+        clock, now_us = self._runtime.clock, wall_us(self._runtime)
+        deadline_ms, pause_ms = clock.monotonic_ms() + timeout_ms, 1
+        earlier_error = self._mover and self._mover.error
+        moved: Summary | None = None
+
+        def summary_if_moved(index: Index) -> Summary | None:
+            next_due_us = index.next_due_us()
+            return index.checkpoint.summary if next_due_us is None or next_due_us > now_us else None
+
+        self._wake()
+        while True:
+            error = None if (mover := self._mover) is None else mover.error
+            try:
+                moved = moved or self._query(summary_if_moved, Summary(), deadline_ms, sees_all=True)
+                if moved is not None and not unreadable(self._cluster, moved):
+                    return
+            except StreamlogError as failure:
+                if not is_recoverable(failure):
+                    raise
+                error = error or failure
+            if error is not None and error is not earlier_error and not is_recoverable(error):
+                raise fresh_copy(error)
+            if clock.monotonic_ms() >= deadline_ms:
+                raise StreamlogTimeoutError(
+                    f"the due jobs of share group {self._group_id!r} were not enqueued within {timeout_ms} ms: "
+                    f"{error or 'a partition is unavailable or has an open transaction, or many jobs are due'}"
+                )
+            self._runtime.waiter().wait(pause_ms)
+            pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
+
+    def status(self) -> ScheduleStatus:
+        """Count the waiting jobs. The first call may read the whole topic, and later ones read the changes."""
+
+        def status_of(index: Index) -> ScheduleStatus:
+            next_due_us = index.next_due_us()
+            next_due_ms = None if next_due_us is None else next_due_us // 1000
+            return ScheduleStatus(
+                index.checkpoint.count, index.due_count(wall_us(self._runtime)), next_due_ms
+            )
+
+        deadline_ms = self._runtime.clock.monotonic_ms() + STATUS_TIMEOUT_MS
+        return self._query(status_of, ScheduleStatus(0, 0, None), deadline_ms, sees_all=False)
+
+    def delete(self) -> None:
+        """Delete all waiting jobs and their topic. Idempotent."""
+        self._cluster._check_open()
+        self._backend.check_may_write("deleting scheduled jobs")
+        if find_topic(self._cluster, self._name) is None:
+            return
+        fencing_producer(self._cluster, self._name).close()
+        with suppress(UnknownTopicOrPartitionError):
+            self._cluster.delete_topic(self._name)
+        if not is_remote(self._cluster):  # a running mover has the store open, and clears it itself
+            with suppress(ClusterLockedError), self._cluster.state_store(self._name) as store:
+                store.clear()
+        self._close_index()
+        self._wake()
+
+    def close(self) -> None:
+        """Stop the mover and release the index. The cluster calls this when it closes."""
+        self._users.clear()
+        self._stop(None)
+        self._close_index()
+
+    def _wake(self) -> None:
+        if (mover := self._mover) is not None:
+            mover.wake()
+
+    def _stop(self, user: object) -> None:
+        if os.getpid() != self._process:
+            return
+        with self._users_lock:
+            self._users.discard(user)
+            if not self._users and self._mover is not None:
+                mover, self._mover = self._mover, None
+                call_all([mover.stop])
+
+    def _close_index(self) -> None:
+        with self._index_lock:
+            index, self._index = self._index, None
+            if index is not None:
+                index.close()
+
+    def _query(
+        self, read: Callable[[Index], ResultT], empty: ResultT, deadline_ms: int, *, sees_all: bool
+    ) -> ResultT:
+        """Update an index and return `read(index)`, or `empty` if the schedule has no topic.
+
+        With `sees_all`, wait for an open transaction, which hides the jobs that were added after it began.
+        """
+        offsets: dict[str, int] = {}
+        while True:
+            self._cluster._check_open()
+            image = self._visible_topic()
+            if image is None:
+                return empty
+            if image.topic_id not in offsets:
+                view = settled_view_of(self._backend.partition(self._name, 0))
+                offsets[image.topic_id] = view.high_watermark if sees_all else view.last_stable_offset
+            with self._index_lock:
+                index = self._index_for(image.topic_id)
+                if index is not None and index.advance(image, offsets[image.topic_id]):
+                    return read(index)
+            if self._runtime.clock.monotonic_ms() > deadline_ms:
+                raise StreamlogTimeoutError(f"reading the scheduled jobs in topic {self._name!r} timed out")
+            if index is None or not index.is_reading:
+                self._runtime.waiter().wait(2)
+
+    def _visible_topic(self) -> TopicImage | None:
+        """Look up the topic. Kafka denies access even to a missing one, which must not break a plain queue."""
+        try:
+            return find_topic(self._cluster, self._name)
+        except TopicAuthorizationError:
+            if self._mover is not None and self._mover.topic_id is not None:
+                raise
+            return None
+
+    def _index_for(self, topic_id: str) -> Index | None:
+        """Return the mover's index or a temporary one, or None if the mover may be about to open its own."""
+        if (mover := self._mover) is not None:
+            if mover.topic_id != topic_id and mover.error is None:
+                mover.wake()
+                return None
+            if mover.index is not None:
+                return mover.index
+        self._index = self._index or Index(self._cluster, self._name, has_values=False)
+        return self._index
