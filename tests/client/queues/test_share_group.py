@@ -33,7 +33,7 @@ def send(cluster, numbers):
 
 
 def queue(cluster, **options):
-    return cluster.share_group("workers", "jobs", value_deserializer=int, **options)
+    return cluster.share_group("workers", "jobs", value_deserializer="json", **options)
 
 
 def counts(jobs):
@@ -90,7 +90,8 @@ def test_delayed_jobs_hold_no_locks(cluster, clock):
     jobs = queue(cluster, partition_max_record_locks=1)
     with jobs.consumer() as consumer:
         for first in (0, 2, 4):
-            assert counts(held := consumer.poll()) == [(first, 1), (first + 1, 1)]
+            held = consumer.poll()
+            assert counts(held) == [(first, 1), (first + 1, 1)]
             consumer.acknowledge(held, "release", delay="1h")
         assert consumer.poll(0) == [] and jobs.status().delayed == 6
         clock.advance(3600)
