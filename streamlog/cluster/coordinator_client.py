@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.coordinators.host import COORDINATORS
 from streamlog.broker.requests.api import CoordinatorRequest, CreateTopic, InitProducerId, TransactionRequest
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.deliveries import Leaders
 
-T = TypeVar("T")
 TOPIC_CONFIG: Final = {"cleanup.policy": "compact", "retention.ms": "-1"}
 COORDINATOR_RETRY_MS: Final = 10
 """The retry backoff when a coordinator is moving or is still completing the previous transaction."""
@@ -130,12 +129,13 @@ def call_transaction(
     ensure_topic(cluster, TransactionRequest)
     if type(event) is InitProducerId:
         cluster.metadata.transactional_ids[transactional_id] = None
-    return retry_coordinator(
+    identity: tuple[int, int] = retry_coordinator(
         cluster, partial(call, cluster, TransactionRequest(transactional_id, event)), timeout_ms
     )
+    return identity
 
 
-def retry_coordinator(cluster: Leaders, send: Callable[[int], T], timeout_ms: int) -> T:
+def retry_coordinator(cluster: Leaders, send: Callable[[int], Any], timeout_ms: int) -> Any:
     """Call `send` with the time that is left until it succeeds or fails with an error that is final."""
     clock, left_ms = cluster.runtime.clock, timeout_ms
     deadline_ms = clock.monotonic_ms() + timeout_ms

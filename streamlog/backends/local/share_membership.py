@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 METADATA_CHECK_MS: Final = 200
 """New topics, partitions and leaders send no notification."""
 RETRY_MS: Final = 20
+DELAY_MS_MAX: Final = 2**62
+"""Keeps the time of a retry within 64 bits."""
 
 
 class LocalShareMembership:
@@ -88,7 +90,7 @@ class LocalShareMembership:
                 last.end += 1
             else:
                 tp = TopicPartition(job.topic, job.partition)
-                last = self._acknowledge(tp, job.offset, job.offset + 1, outcome, delay_ms)
+                last = self._acknowledge(tp, job.offset, job.offset + 1, outcome, min(delay_ms, DELAY_MS_MAX))
 
     def _acknowledge(
         self, tp: TopicPartition, first: int, end: int, outcome: int, delay_ms: int = 0
@@ -154,10 +156,7 @@ class LocalShareMembership:
                 break
             except CorruptRecordError as error:
                 # Count the attempt, because a share consumer cannot seek past the batch.
-                delivery.error, end = (
-                    error,
-                    min(acquired.end, max(offset + 1, error.facts.get("next_offset", 0))),
-                )  # type: ignore[call-overload]
+                delivery.error, end = error, min(acquired.end, max(offset + 1, error.next_offset or 0))
                 offset = self._acknowledge(tp, offset, end, GAP if acquired.cause else RELEASE).end
                 continue
             except StreamlogError as error:

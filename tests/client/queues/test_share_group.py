@@ -183,3 +183,16 @@ def test_reader_sees_the_stored_state(cluster):
             jobs.delete()
     jobs.delete()
     assert cluster.share_groups == [] and jobs.config.delivery_count_limit == 5
+
+
+def test_restart_of_the_only_broker_repeats_no_job(tmp_path):
+    seen = []
+    for first in (0, 8):
+        with streamlog.open(tmp_path, sync="off") as cluster:
+            cluster.create_topic("jobs", partitions=2, exist_ok=True)
+            for start in (first, first + 4):
+                send(cluster, range(start, start + 4))
+                queue(cluster).run(seen.append, stop_at_end=True)
+                cluster.brokers[0].stop()
+                cluster.brokers[0].start()
+    assert counts(seen) == [(number, 1) for number in range(16)]
