@@ -129,20 +129,20 @@ def call_transaction(
     ensure_topic(cluster, TransactionRequest)
     if type(event) is InitProducerId:
         cluster.metadata.transactional_ids[transactional_id] = None
-    identity: tuple[int, int] = retry_coordinator(
+    return retry_coordinator(
         cluster, partial(call, cluster, TransactionRequest(transactional_id, event)), timeout_ms
     )
-    return identity
 
 
-def retry_coordinator(cluster: Leaders, send: Callable[[int], Any], timeout_ms: int) -> Any:
+def retry_coordinator(cluster: Leaders, send: Callable[[int], Any], timeout_ms: int) -> tuple[int, int]:
     """Call `send` with the time that is left until it succeeds or fails with an error that is final."""
     clock, left_ms = cluster.runtime.clock, timeout_ms
     deadline_ms = clock.monotonic_ms() + timeout_ms
     waiter = None
     while True:
         try:
-            return send(left_ms)
+            answer: tuple[int, int] = send(left_ms)
+            return answer
         except StreamlogError as error:
             if not error.retriable or clock.monotonic_ms() >= deadline_ms:
                 raise

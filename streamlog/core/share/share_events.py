@@ -156,6 +156,8 @@ class SharePartitionView(msgspec.Struct, frozen=True):
     running: int
     delayed: int
     dead: int
+    next_due_ms: int | None = None
+    """The wall-clock time at which the first released record is due."""
 
 
 class ShareGroupView(msgspec.Struct, frozen=True):

@@ -272,6 +272,7 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
             held,
             delayed,
             partition.dead,
+            partition.waiting[0].due_ms if partition.waiting else None,
         )
     return events.ShareGroupView(draft.settings, draft.epoch, draft.members, partitions)
 
