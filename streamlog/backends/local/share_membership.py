@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.share_groups import Brokers
     from streamlog.config.share_config import ShareConsumerConfig
     from streamlog.core.share.share_events import Acquired, LogRange, ShareFetchReply
+    from streamlog.runtime import Waiter
 
 METADATA_CHECK_MS: Final = 200
 """New topics, partitions and leaders send no notification."""
@@ -196,6 +197,9 @@ class LocalShareMembership:
             self._logs.watcher.wait(min(timeout_ms, METADATA_CHECK_MS))
         else:
             self._cluster.runtime.waiter().wait(min(timeout_ms, RETRY_MS))
+
+    def wait_with(self, waiter: Waiter) -> None:
+        self._logs.watcher.waiter = waiter
 
     def wake(self) -> None:
         self._logs.watcher.wake()

@@ -68,6 +68,8 @@ class ShareEngine:
         self._fetched_count = 0
         self._is_woken = False
         self.membership = join()
+        self.wait: Callable[[int], None] = self.membership.wait
+        """asyncio replaces this with a function that raises, and later repeats the call that was waiting."""
 
     # -- without waiting -------------------------------------------------------------------------------------
 
@@ -142,7 +144,7 @@ class ShareEngine:
             if self.fetched or left_ms <= 0 or self.membership.at_end:
                 return True
             self.log.flush_if_due()
-            self.membership.wait(left_ms)
+            self.wait(left_ms)
 
     def exchange(self, records_max: int = 0, *, renews: bool = False) -> None:
         """Store the outcomes, and fetch the available jobs. Raises InvalidRecordStateError for a late outcome."""

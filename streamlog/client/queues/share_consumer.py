@@ -9,7 +9,7 @@ from streamlog.client.groups.error_policy import delay_ms_of, reject_argument
 from streamlog.client.queues.engine import ShareEngine, describe_job, place_of
 from streamlog.client.queues.job import Job
 from streamlog.client.timeouts import milliseconds
-from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RENEW
+from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RENEW, RETURN
 from streamlog.errors import DeserializationError, IllegalStateError, InvalidRecordStateError, StreamlogError
 from streamlog.errors.wording import plural
 from streamlog.runtime import call_all
@@ -142,6 +142,15 @@ class ShareConsumer:
             engine.exchange()
         except StreamlogError as error:  # a generator's finalizer cannot raise
             engine.log.warn("failures", "jobs may be delivered again: %s", error)
+
+    def _put_back(self, jobs: list[Job]) -> None:
+        """Return the jobs of a cancelled asyncio call to the group, without counting an attempt."""
+        self._current = None
+        for job in jobs:
+            del self._delivered[place_of(job)]
+            self._engine.finish(job, RETURN)
+        self._engine.return_fetched()
+        self._engine.exchange()
 
     def _next(self, *, may_raise: bool) -> Job | None:
         engine = self._engine

@@ -270,8 +270,12 @@ class ShareGroup(HandlerGroup):
 
 def open_group(cluster: Cluster, *arguments: Any) -> ShareGroup:
     """Implement `Cluster.share_group`."""
-    group = ShareGroup(cluster, *arguments)
-    if group._changes or (group._topics and not backend_of(cluster).directory.read_only):
+    return opened(ShareGroup(cluster, *arguments))
+
+
+def opened(group: ShareGroup) -> ShareGroup:
+    """Declare a group, unless it is only inspected."""
+    if group._changes or (group._topics and not group._backend.directory.read_only):
         declare(group)
     return group
 
