@@ -18,6 +18,7 @@ import pytest
 
 from streamlog.backends.connecting import connect
 from streamlog.client.cluster.internals import backend_of
+from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
 from streamlog.errors import IllegalStateError, StreamlogError, StreamlogTimeoutError
 from streamlog.errors.wording import plural
 from streamlog.testing.moving_clock import MovingClock
@@ -66,15 +67,23 @@ def real_cluster(servers: str, options: dict[str, Any]) -> Iterator[Cluster]:
             _delete_all(cluster)
 
 
+def _topics(cluster: Cluster) -> list[str]:
+    """Return the topics that a test may have created, including the hidden ones of scheduled jobs."""
+    return [
+        *cluster.topics,
+        *(name for name in backend_of(cluster).topics if name.startswith(SCHEDULE_PREFIX)),
+    ]
+
+
 def _delete_all(cluster: Cluster) -> None:
     """Delete all topics and groups and wait for completion, since the next test may reuse their names."""
     runtime = backend_of(cluster).runtime
     deadline_ms = runtime.clock.monotonic_ms() + DELETE_TIMEOUT_MS
-    while left := [*cluster.topics, *cluster.groups]:
+    while left := [*_topics(cluster), *cluster.groups]:
         if runtime.clock.monotonic_ms() > deadline_ms:
             raise StreamlogTimeoutError(f"Kafka did not delete {left} within {DELETE_TIMEOUT_MS} ms")
         for delete, names in (
-            (cluster.delete_topic, cluster.topics),
+            (cluster.delete_topic, _topics(cluster)),
             (lambda name: cluster.consumer_group(name).delete(), cluster.groups),
         ):
             for name in names:

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 CHECKPOINT_KEY: Final = b"\xff"
 RECORDS_PER_STEP: Final = 2_000
+EMPTY_POLLS_MAX: Final = 500
 FETCH_WAIT_MS: Final = 50
 
 
@@ -108,6 +109,11 @@ class Index:
             return False
         return self.checkpoint.position >= offset
 
+    def finish(self, image: TopicImage) -> None:
+        """Complete the reading that `advance` has begun."""
+        while self.is_reading:
+            self.advance(image, 0)
+
     @property
     def is_reading(self) -> bool:
         """Whether `advance` has more work to do immediately."""
@@ -155,14 +161,13 @@ class Index:
     def _read(self, offset: int, end: int) -> Iterator[list[Record]]:
         consumer = self._consumer
         consumer.seek(self._partition, offset)
-        timeout = 0.0  # if only transaction markers remain, a poll waits for its whole timeout
+        empty_polls = 0  # if only transaction markers remain, a poll waits for its whole timeout
         while offset < end:
-            records = consumer.poll(timeout, RECORDS_PER_STEP)
+            records = consumer.poll(0.01 if empty_polls else 0, RECORDS_PER_STEP)
             offset = consumer.position(self._partition)
-            if timeout and not records:  # the log may have been truncated
-                if settled_view_of(self._backend.partition(*self._partition)).high_watermark < end:
-                    raise OffsetNotAvailableError(f"{self._partition} was truncated while it was being read")
-            timeout = 0.0 if records else 0.01
+            empty_polls = 0 if records else empty_polls + 1
+            if empty_polls > EMPTY_POLLS_MAX:
+                raise OffsetNotAvailableError(f"{self._partition} is unavailable or was truncated")
             yield [record for record in records if record.offset < end]
 
     def _apply(self, records: list[Record]) -> None:

@@ -10,13 +10,14 @@ decides a commit whose outcome was unknown.
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from streamlog import errors
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.scheduling.election import Election
-from streamlog.client.scheduling.index import Index, find_topic
+from streamlog.client.scheduling.index import Checkpoint, Index, find_topic, is_remote
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, wall_us
 from streamlog.client.scheduling.transfer import LOGGER, Transfer
 from streamlog.client.transactions.transaction import FATAL
@@ -38,6 +39,7 @@ REQUEST_MS: Final = 5_000
 TRANSACTION_MS: Final = 20_000
 _RECOVERABLE: Final = (
     *FATAL,
+    errors.ClusterLockedError,
     errors.InvalidProducerEpochError,
     errors.InvalidTxnStateError,
     errors.DeliveryError,
@@ -151,13 +153,31 @@ class Mover:
             is_due = next_due_us is not None and next_due_us <= now_us
             chosen = self._transfer.choose(producer, index.due(now_us)) if is_due else []
         if chosen:
-            self._required_offset = self._transfer.move(producer, chosen, checkpoint)
+            confirm = partial(self._confirm, index, checkpoint)
+            self._required_offset = self._transfer.move(producer, chosen, checkpoint, confirm)
+            if is_remote(self._cluster) and any(due.problem for due in chosen):
+                self._close_producer()  # it would not notice when the topic's options are corrected
         elif is_due:
             return POLL_MS  # their partitions are unavailable
         self.error, self._failures = None, 0
         if next_due_us is None:
             return POLL_MS
         return 0 if chosen else min(POLL_MS, (next_due_us - now_us + 999) // 1000)
+
+    def _confirm(self, index: Index, chosen_at: Checkpoint) -> None:
+        """Raise an error if another mover has written since the jobs were chosen.
+
+        A producer that has lost its brokers, or whose id has expired, takes the id again when a transaction
+        begins, instead of being fenced.
+        """
+        image, end = self._backend.topic(self._name), self._high_watermark()
+        with self._index_lock:
+            index.finish(image)  # another thread may have begun to read up to an earlier offset
+            index.advance(image, end)
+            index.finish(image)
+            now = index.checkpoint
+        if now.position < end or (now.topic_id, now.summary) != (chosen_at.topic_id, chosen_at.summary):
+            raise errors.ProducerFencedError(f"another process has moved jobs from topic {self._name!r}")
 
     def _high_watermark(self) -> int:
         return settled_view_of(self._backend.partition(self._name, 0)).high_watermark

@@ -37,7 +37,7 @@ SUMMARY_KEY: Final = b"summary"
 DUE_US_MAX: Final = 2**62
 BATCH_OVERHEAD_BYTES: Final = 100
 """An allowance for the framing of a batch with one record."""
-REQUEST_BYTES_MAX: Final = 1_000_000_000
+REQUEST_BYTES_MAX: Final = 1 << 29
 """The `max_request_size` of internal producers. The application's own limit is checked when it adds a job."""
 
 

@@ -22,7 +22,7 @@ from streamlog.client.scheduling.stored import SUMMARY_KEY, Job, Summary, new_ke
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
@@ -91,11 +91,14 @@ class Transfer:
                 break
         return chosen
 
-    def move(self, producer: Producer, chosen: list[DueJob], checkpoint: Checkpoint) -> int:
+    def move(
+        self, producer: Producer, chosen: list[DueJob], checkpoint: Checkpoint, confirm: Callable[[], None]
+    ) -> int:
         """Move jobs that were chosen at `checkpoint`, and return the offset after the summary."""
         offsets = unreadable(self._cluster, checkpoint.summary)
         postponed = [due for due in chosen if due.problem]
         with producer.transaction():
+            confirm()
             offsets |= self._enqueue(
                 producer, {due.key: due.job for due in chosen if due.job and not due.problem}
             )

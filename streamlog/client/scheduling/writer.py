@@ -101,7 +101,8 @@ class Writer:
         producer, value = self._producer(_WRITING), msgspec.msgpack.encode(job)
         size_bytes = len(value) + ENVELOPE_BYTES
         if size_bytes > producer_backend_of(producer).buffer_of(self._name).message_bytes_max:
-            self._cluster.topic(self._name).alter_config({MESSAGE_BYTES: 2 * size_bytes})
+            topic = self._cluster.topic(self._name)
+            topic.alter_config({MESSAGE_BYTES: max(2 * size_bytes, int(topic.config[MESSAGE_BYTES]))})
         producer.send(self._name, value, new_key(self._backend.runtime, due_us), partition=0).result()
 
     def _producer(self, options: dict[str, Any]) -> Producer:
