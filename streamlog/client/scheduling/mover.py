@@ -17,7 +17,7 @@ from streamlog import errors
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.scheduling.election import Election
-from streamlog.client.scheduling.index import Checkpoint, Index, find_topic, is_remote
+from streamlog.client.scheduling.index import Checkpoint, Index, find_topic
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, wall_us
 from streamlog.client.scheduling.transfer import LOGGER, Transfer
 from streamlog.client.transactions.transaction import FATAL
@@ -127,7 +127,7 @@ class Mover:
             self._resign()
         if image is None or not self._election.is_won():
             self._deactivate()
-            self.topic_id, self.error, self._failures = topic_id, None, 0
+            self.topic_id, self.error = topic_id, None
             return POLL_MS
         if self.index is None:
             self.index = Index(self._cluster, self._name, has_values=True)
@@ -151,12 +151,10 @@ class Mover:
                 return MARKER_POLL_MS
             checkpoint, next_due_us = index.checkpoint, index.next_due_us()
             is_due = next_due_us is not None and next_due_us <= now_us
-            chosen = self._transfer.choose(producer, index.due(now_us)) if is_due else []
+            chosen = self._transfer.choose(index.due(now_us)) if is_due else []
         if chosen:
             confirm = partial(self._confirm, index, checkpoint)
             self._required_offset = self._transfer.move(producer, chosen, checkpoint, confirm)
-            if is_remote(self._cluster) and any(due.problem for due in chosen):
-                self._close_producer()  # it would not notice when the topic's options are corrected
         elif is_due:
             return POLL_MS  # their partitions are unavailable
         self.error, self._failures = None, 0

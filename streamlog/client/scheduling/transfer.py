@@ -16,7 +16,6 @@ import msgspec
 
 from streamlog import errors
 from streamlog.client.cluster.internals import backend_of
-from streamlog.client.producing.producer import backend_of as producer_backend_of
 from streamlog.client.scheduling.index import find_topic, unreadable
 from streamlog.client.scheduling.stored import SUMMARY_KEY, Job, Summary, new_key, wall_us
 from streamlog.runtime import WARNING, Logger
@@ -27,6 +26,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
     from streamlog.client.scheduling.index import Checkpoint
+    from streamlog.config import TopicConfig
 
 LOGGER: Final = "streamlog.schedule"
 JOBS_MAX: Final = 1_000
@@ -65,11 +65,12 @@ class Transfer:
         self._rejected: dict[bytes, str] = {}
         self._skipped_until_ms: dict[tuple[str, int], int] = {}
 
-    def choose(self, producer: Producer, due: Iterable[tuple[bytes, bytes]]) -> list[DueJob]:
+    def choose(self, due: Iterable[tuple[bytes, bytes]]) -> list[DueJob]:
         """Return the jobs for the next transaction."""
         chosen: list[DueJob] = []
         size_bytes, now_ms = 0, self._runtime.clock.monotonic_ms()
         image_of = cache(partial(find_topic, self._cluster))
+        config_of = cache(self._config_of)
         for key, value in due:
             job, problem = None, self._rejected.get(key, "")
             try:
@@ -81,8 +82,8 @@ class Transfer:
                     target, now_ms
                 ):
                     continue
-                else:
-                    job.check(producer_backend_of(producer).buffer_of(job.topic).topic_config)
+                elif (config := config_of(job.topic)) is not None:
+                    job.check(config)
             except (msgspec.DecodeError, UnicodeError, *_REJECTIONS) as error:
                 problem = str(error)
             chosen.append(DueJob(key, value, job, problem))
@@ -115,6 +116,12 @@ class Transfer:
             )
             Logger(LOGGER).log(WARNING, message, self._group_id, topic, problem)
         return sent.result().offset + 1
+
+    def _config_of(self, topic: str) -> TopicConfig | None:
+        try:
+            return backend_of(self._cluster).topic_config(topic)
+        except errors.TopicAuthorizationError:
+            return None  # permission to write does not imply DescribeConfigs
 
     def _enqueue(self, producer: Producer, jobs: dict[bytes, Job]) -> dict[tuple[str, int], int]:
         """Write jobs to their topics, and return the last offset in each partition."""
