@@ -54,8 +54,9 @@ CLUSTER_DEFAULT: Final = ""
 
 CONSUMER_OFFSETS_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
+SHARE_STATE_TOPIC: Final = "__share_group_state"
 INTERNAL_TOPICS: Final = frozenset(
-    {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, "__share_group_state", "__cluster_metadata"}
+    {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC, "__cluster_metadata"}
 )
 SCHEDULE_PREFIX: Final = "_streamlog_scheduled-"
 """The prefix of the topics of scheduled jobs, and of the consumer groups that elect their movers."""
