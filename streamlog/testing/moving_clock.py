@@ -13,6 +13,7 @@ from __future__ import annotations
 from typing import Any
 
 from streamlog.client.scheduling.mover import wake_movers
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import SystemClock
@@ -98,7 +99,7 @@ class MovingClock:
         wake_movers(self)
         for broker in [broker for cluster in self.clusters for broker in cluster.brokers]:
             for (topic, _), partition in broker.partitions.copy().items():
-                if topic == "__share_group_state":
+                if topic == SHARE_STATE_TOPIC:
                     partition.notify()
 
     def runtime(self, seed: int | None = None) -> ThreadedRuntime:

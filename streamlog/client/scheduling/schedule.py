@@ -113,7 +113,8 @@ class Schedule:
         while True:
             error = None if (mover := self._mover) is None else mover.error
             try:
-                moved = moved or self._query(summary_if_moved, Summary(), deadline_ms, sees_all=True)
+                if moved is None:
+                    moved = self._query(summary_if_moved, Summary(), deadline_ms, sees_all=True)
                 if moved is not None and not unreadable(self._cluster, moved):
                     return
             except StreamlogError as failure:

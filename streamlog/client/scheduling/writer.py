@@ -42,9 +42,12 @@ def checked_due_us(now_us: int, delay: object, at: object) -> int:
         allowed = "a datetime"
     else:
         seconds = duration_ms(delay, "delay") / 1000 if isinstance(delay, (str, timedelta)) else delay
-        if isinstance(seconds, (int, float)) and not isinstance(seconds, bool):
-            if 0 <= seconds * 1_000_000 < DUE_US_MAX:
-                return now_us + round(seconds * 1_000_000)
+        if (
+            isinstance(seconds, (int, float))
+            and not isinstance(seconds, bool)
+            and 0 <= seconds * 1_000_000 < DUE_US_MAX
+        ):
+            return now_us + round(seconds * 1_000_000)
         allowed = 'a finite number of seconds >= 0, a timedelta or a string such as "1h"'
     option, value = ("delay", delay) if at is None else ("at", at)
     raise ConfigError(
