@@ -104,6 +104,10 @@ class ShareLogs:
             except UNAVAILABLE:
                 is_complete = False
         self.is_complete = is_complete
+        return self.known_ranges()
+
+    def known_ranges(self) -> list[LogRange]:
+        """Return the bounds as of the last `ranges`."""
         return [log.range for log in self.logs.values() if log.range is not None]
 
     def _open(self, isolation_level: str) -> bool:

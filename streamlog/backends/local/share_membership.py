@@ -30,6 +30,8 @@ if TYPE_CHECKING:
 METADATA_CHECK_MS: Final = 200
 """New topics, partitions and leaders send no notification."""
 RETRY_MS: Final = 20
+RANGES_AGE_MS_MAX: Final = 20
+"""How long a busy worker reuses the bounds of the logs. In a guest, reading them is half the cost of a fetch."""
 DELAY_MS_MAX: Final = 2**62
 """Keeps the time of a retry within 64 bits."""
 
@@ -52,7 +54,7 @@ class LocalShareMembership:
         self._member = ShareMember(topics, cluster.incarnation, "streamlog")
         self._logs = ShareLogs(cluster, group_id, topics)
         self._options: dict[str, str] | None = None
-        self._sequence = self._fetches = 0
+        self._sequence = self._fetches = self._ranges_until_ms = 0
         self._unanswered: ShareFetch | None = None
         self._unsent: list[Acknowledgement] = []
         self._topic_ids: dict[str, str] = {}
@@ -68,7 +70,7 @@ class LocalShareMembership:
             self._send(self._unanswered, delivery)
         is_fetch = bool(records_max) or not (outcomes or renews)
         while True:
-            ranges = self._ranges() if is_fetch and not delivery.jobs else []
+            ranges = self._ranges(self._is_worker and bool(outcomes)) if is_fetch and not delivery.jobs else []
             reply = self._send(self._request(ranges, records_max, renews=renews), delivery)
             if is_fetch:
                 self._next_due_ms = reply.next_due_ms
@@ -101,9 +103,14 @@ class LocalShareMembership:
         )
         return self._unsent[-1]
 
-    def _ranges(self) -> list[LogRange]:
+    def _ranges(self, is_busy: bool) -> list[LogRange]:
         """Return the readable offsets, starting with another partition each time so that none is starved."""
-        ranges = self._logs.ranges(self.group_config.isolation_level)
+        now_ms = self._cluster.runtime.clock.monotonic_ms()
+        if is_busy and now_ms < self._ranges_until_ms:
+            ranges = self._logs.known_ranges()
+        else:
+            ranges = self._logs.ranges(self.group_config.isolation_level)
+            self._ranges_until_ms = now_ms + RANGES_AGE_MS_MAX
         if self._config.stop_at_end:
             ranges = [
                 replace(log, end=min(log.end, self._ends.setdefault((log.partition, log.topic_id), log.end)))
