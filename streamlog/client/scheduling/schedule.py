@@ -33,6 +33,7 @@ if TYPE_CHECKING:
     from streamlog.core.cluster.cluster_image import TopicImage
 
 ResultT = TypeVar("ResultT")
+EmptyT = TypeVar("EmptyT")
 PAUSE_MS_MAX: Final = 20
 STATUS_TIMEOUT_MS: Final = 60_000
 
@@ -185,8 +186,8 @@ class Schedule:
                 index.close()
 
     def _query(
-        self, read: Callable[[Index], ResultT], empty: ResultT, deadline_ms: int, *, sees_all: bool
-    ) -> ResultT:
+        self, read: Callable[[Index], ResultT], empty: EmptyT, deadline_ms: int, *, sees_all: bool
+    ) -> ResultT | EmptyT:
         """Update an index and return `read(index)`, or `empty` if the schedule has no topic.
 
         With `sees_all`, wait for an open transaction, which hides the jobs that were added after it began.
