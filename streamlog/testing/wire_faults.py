@@ -25,7 +25,10 @@ PRODUCE: Final = 0
 FETCH: Final = 1
 METADATA: Final = 3
 ALTER_REPLICA_LOG_DIRS: Final = 34
-CONSUMER_GROUP_HEARTBEAT: Final = 68
+SHARE_FETCH: Final = 78
+SHARE_SESSION_APIS: Final = (SHARE_FETCH, 79)
+ATOMIC_APIS: Final = (68, 76, *SHARE_SESSION_APIS)
+"""The heartbeats and the requests of a share session fail as a whole."""
 
 
 class FaultyRequests:
@@ -115,7 +118,12 @@ class ExchangeProxy(Exchange):
 
 def topics_of(exchange: Exchange) -> frozenset[str]:
     """Return the names of the topics that a request refers to."""
-    return frozenset(name for name, _, _ in _topics(exchange, exchange.message))
+    message = exchange.message
+    if exchange.api_key == SHARE_FETCH:
+        session = exchange.connection.endpoint.share_sessions.get((message["group_id"], message["member_id"]))
+        remembered = [{"topic_id": topic_id} for topic_id, _ in session.partitions] if session else []
+        message = {"topics": [*message["topics"], *remembered]}
+    return frozenset(name for name, _, _ in _topics(exchange, message))
 
 
 def _topics(exchange: Exchange, message: Message) -> list[tuple[str, str, Any]]:
@@ -147,8 +155,7 @@ def split_by_topic(exchange: Exchange, topic: str | None) -> tuple[Message, Mess
     """Split a request into the part for one topic and the rest, which is None if nothing remains."""
     message = exchange.message
     top_level = [found for found in _topics(exchange, message) if found[1] in message]
-    is_atomic = exchange.api_key == CONSUMER_GROUP_HEARTBEAT  # it has no result per topic
-    if topic is None or is_atomic or all(name == topic for name, _, _ in top_level):
+    if topic is None or exchange.api_key in ATOMIC_APIS or all(name == topic for name, _, _ in top_level):
         return message, None
     matching, rest = dict(message), dict(message)
     for field in {field for _, field, _ in top_level}:
@@ -165,6 +172,8 @@ def error_response(api_key: int, version: int, request: Message, code: int) -> M
     """Build a response that reports the error for every requested item."""
     if api_key == ALTER_REPLICA_LOG_DIRS:  # the request is grouped by directory, the response by topic
         return alter_log_dirs_response(request, lambda *_: code)
+    if api_key in SHARE_SESSION_APIS:
+        return {"error_code": code}
     response = _error_fields(_response_schema(api_key), version, request, code)
     if api_key == FETCH and response.get("responses"):
         response.pop("error_code", None)  # the top-level error code is for fetch sessions

@@ -4,6 +4,7 @@ It is separate from `api`, which `import streamlog` loads, so that only code tha
 """
 
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC as CONSUMER_OFFSETS_TOPIC
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC as SHARE_STATE_TOPIC
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC as TRANSACTION_STATE_TOPIC
 from streamlog.core.cluster.cluster_image import TopicImage as TopicImage
 from streamlog.core.coordinator_partition import coordinator_partition as coordinator_partition
@@ -30,6 +31,9 @@ from streamlog.core.group.group_events import SyncGroup as SyncGroup
 from streamlog.core.group.group_events import SyncGroupReply as SyncGroupReply
 from streamlog.core.group.group_events import TxnOffsetCommit as TxnOffsetCommit
 from streamlog.core.group.group_offsets import check_fetch as check_fetch
+from streamlog.core.share import share_events as share_events
+from streamlog.core.share.share_state import ShareMember as ShareMember
+from streamlog.core.share.share_state import ShareSettings as ShareSettings
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX as PRODUCER_EPOCH_MAX
 from streamlog.core.transaction.transaction import STATE_NAMES as STATE_NAMES
 from streamlog.core.transaction.transaction import TransactionState as TransactionState

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, cast
 
 if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.client.admin import Admin
+    from streamlog.client.cluster.cluster import Cluster
 
 
 class Listener(Protocol):
@@ -70,7 +71,14 @@ class ListenerMixin:
             ```
         """
         self._check_open()
-        return self._admin.listen(host, port, options)
+        listener = self._admin.listen(host, port, options)
+        cast("Any", listener).dead_letters.write = self._write_dead_letters
+        return listener
+
+    def _write_dead_letters(self, group_id: str) -> None:
+        from streamlog.client.queues.share_group import write_dead_letters
+
+        write_dead_letters(cast("Cluster", self), group_id)
 
     @property
     def client_quotas(self) -> dict[tuple[str | None, str | None], dict[str, float]]:

@@ -43,6 +43,8 @@ if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.requests.api import CreatePartitions, CreateTopic
     from streamlog.core.replica.replica import ReplicaState
+    from streamlog.core.share.share_events import ConfigureShareGroup
+    from streamlog.core.share.share_state import ShareSettings
     from streamlog.storage.cleaned_transactions import AbortedTransaction
     from streamlog.storage.env import Environment, Snapshot
 
@@ -211,6 +213,17 @@ def check_new_partitions(metadata: MetadataLog, create: CreatePartitions) -> Non
 
     _, image = metadata.copy_image()
     decide_add_partitions(image, create.name, create.total, create.assignments)
+
+
+def check_share_options(group_id: str, settings: ShareSettings, event: ConfigureShareGroup) -> None:
+    """Validate a change of a share group's options without performing it."""
+    from streamlog.core.share.share_machine import ShareMachine
+
+    machine = ShareMachine(group_id)
+    machine.state = msgspec.structs.replace(machine.state, settings=settings)
+    [(_, reply)] = machine.handle(event, 0, 0).replies
+    if isinstance(reply, Exception):
+        raise reply
 
 
 def cluster_id(environment: Environment) -> str:

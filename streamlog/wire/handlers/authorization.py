@@ -3,7 +3,8 @@
     request --`restrict`--> permitted part --handler--> response --`amend`--> response with the denials
 
 Handlers are unaware of ACLs and simply receive a smaller request. `RULES` has an entry for each supported
-API, and an API without a rule is rejected.
+API, and an API without a rule is rejected. The handlers of share sessions and share group offsets authorize
+their own topics, because those requests need not name them.
 
 Denials use Kafka's error codes: 29 for a topic, 30 for a group, 31 for the cluster and 53 for a transactional
 ID. A resource that the user may not describe is omitted from listings. If a request names it, the error is
@@ -21,8 +22,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.cluster.remote_clients.access_control import CLUSTER_NAME, Operation, ResourceType
+from streamlog.config.share_config import ShareGroupConfig
 from streamlog.errors import (
     ClusterAuthorizationError,
+    ConfigError,
     GroupAuthorizationError,
     TopicAuthorizationError,
     TransactionalIdAuthorizationError,
@@ -46,6 +49,7 @@ CODES: Final = {
     CLUSTER: ClusterAuthorizationError.code,
     TRANSACTION: TransactionalIdAuthorizationError.code,
 }
+CONFIG_RESOURCES: Final = {2: TOPIC, 32: GROUP}
 OPERATION_NOT_ATTEMPTED: Final = 55
 NO_ID: Final = bytes(16)
 
@@ -208,7 +212,7 @@ def single_resource(
     """Return a rule for a request about one resource: the one named in `field`, or else the cluster."""
 
     def rule(access: Access) -> Message | None:
-        if access.may(operation, kind, access.message[field] if field else CLUSTER_NAME):
+        if access.may(operation, kind, (access.message[field] or "") if field else CLUSTER_NAME):
             return None
         return {"error_code": CODES[kind], **(extra_fields or {})}
 
@@ -366,13 +370,13 @@ def _no_offsets(topics: Iterable[Message], kind: ResourceType) -> list[Message]:
 
 
 def subscribed_topics(access: Access) -> Message | None:
-    """Authorize the topics that a ConsumerGroupHeartbeat names. Its handler filters those of a pattern."""
+    """Authorize the topics that a heartbeat names. Its handler filters those of a pattern."""
     names = access.message["subscribed_topic_names"] or ()
     return None if all(access.may(DESCRIBE, TOPIC, name) for name in names) else {"error_code": CODES[TOPIC]}
 
 
-def describe_consumer_groups(access: Access) -> Message | None:
-    """Authorize ConsumerGroupDescribe, which needs DESCRIBE on each group and on all its assigned topics."""
+def describe_groups(access: Access) -> Message | None:
+    """Authorize ConsumerGroupDescribe and ShareGroupDescribe: DESCRIBE on each group and its assigned topics."""
     denied = ListRule(DESCRIBE, GROUP, "group_ids", "groups.group_id")(access)
     add_denied = access.exchange.amend or (lambda _: None)
 
@@ -381,6 +385,7 @@ def describe_consumer_groups(access: Access) -> Message | None:
             access.may(DESCRIBE, TOPIC, topic["topic_name"])
             for member in group.get("members", ())
             for field in ("assignment", "target_assignment")
+            if field in member
             for topic in member[field]["topic_partitions"]
         )
 
@@ -457,15 +462,32 @@ def describe_transactions(access: Access) -> Message | None:
     return denied
 
 
+def _may_set(access: Access, entry: Message) -> bool:
+    """Require WRITE on a group's dead letter topic, since the listener writes to it without checking ACLs."""
+    try:
+        stored = ShareGroupConfig.stored_changes({entry["name"]: entry["value"]})
+    except ConfigError:
+        return True  # the handler rejects it
+    topic = stored.get(ShareGroupConfig.DOTTED["dead_letters"])
+    return not topic or access.may(WRITE, TOPIC, topic)
+
+
 def configs(operation: Operation, response_field: str) -> Rule:
-    """Return a rule for config requests. Topic options need a topic ACL, and broker options a cluster ACL."""
+    """Return a rule for config requests. Topics and groups have their own ACLs, and brokers the cluster's."""
 
     def rule(access: Access) -> Message | None:
         allowed, denied = [], []
         for resource in access.message["resources"]:
-            kind = TOPIC if resource["resource_type"] == TOPIC else CLUSTER
-            name = resource["resource_name"] if kind == TOPIC else CLUSTER_NAME
-            if access.may(operation, kind, name):
+            kind = CONFIG_RESOURCES.get(resource["resource_type"], CLUSTER)
+            is_allowed = access.may(
+                operation, kind, CLUSTER_NAME if kind == CLUSTER else resource["resource_name"]
+            )
+            if is_allowed and kind == GROUP:
+                kind, is_allowed = (
+                    TOPIC,
+                    all(_may_set(access, entry) for entry in resource.get("configs", ())),
+                )
+            if is_allowed:
                 allowed.append(resource)
             else:
                 same = {field: resource[field] for field in ("resource_type", "resource_name")}
@@ -534,7 +556,7 @@ RULES: Final[dict[int, Rule]] = {
     8: in_sequence(all_or(COMMIT, READ, GROUP, "group_id"), COMMIT),
     9: offset_fetch,
     10: find_coordinator,
-    **dict.fromkeys((11, 12, 13, 14, 76), single_resource(READ, GROUP, "group_id")),
+    **dict.fromkeys((11, 12, 13, 14, 78, 79), single_resource(READ, GROUP, "group_id")),
     15: ListRule(DESCRIBE, GROUP, "groups", "groups.group_id"),
     16: filter_listing("groups.group_id", GROUP),
     **dict.fromkeys((17, 18, 36, 60, 71, 72), allow_all),
@@ -578,8 +600,9 @@ RULES: Final[dict[int, Rule]] = {
     64: single_resource(ALTER, CLUSTER, extra_fields={"error_message": None}),
     65: describe_transactions,
     66: filter_listing(_STATES, TRANSACTION),
-    68: in_sequence(single_resource(READ, GROUP, "group_id"), subscribed_topics),
-    69: describe_consumer_groups,
+    **dict.fromkeys((68, 76), in_sequence(single_resource(READ, GROUP, "group_id"), subscribed_topics)),
+    **dict.fromkeys((69, 77), describe_groups),
     74: single_resource(Operation.DESCRIBE_CONFIGS, CLUSTER),
     75: topic_partitions,
+    90: ListRule(DESCRIBE, GROUP, "groups.group_id", "groups.group_id"),
 }

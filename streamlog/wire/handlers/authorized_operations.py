@@ -18,7 +18,7 @@ READ, DELETE, DESCRIBE = Operation.READ, Operation.DELETE, Operation.DESCRIBE
 CHANGES: Final = (Operation.CREATE, Operation.ALTER, Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS)
 OPERATIONS: Final = {
     ResourceType.TOPIC: (READ, Operation.WRITE, DELETE, DESCRIBE, *CHANGES),
-    ResourceType.GROUP: (READ, DELETE, DESCRIBE),
+    ResourceType.GROUP: (READ, DELETE, DESCRIBE, Operation.DESCRIBE_CONFIGS, Operation.ALTER_CONFIGS),
     ResourceType.CLUSTER: (DESCRIBE, *CHANGES, Operation.CLUSTER_ACTION, Operation.IDEMPOTENT_WRITE),
 }
 """All operations of each resource type. Without authentication, every client may perform them."""

@@ -10,10 +10,13 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from streamlog.broker.requests.coordinator_api import share_events
 from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS, alter_config, effective
-from streamlog.cluster.remote_clients.serving_clients import check_name
+from streamlog.cluster.remote_clients.serving_clients import check_name, check_share_options
+from streamlog.cluster.share_groups import group_names
 from streamlog.config import ClusterConfig, Option, TopicConfig
 from streamlog.config.cluster_config import TOPIC_DEFAULTS
+from streamlog.config.share_config import ShareGroupConfig
 from streamlog.errors import ConfigError, InvalidRequestError, StreamlogError, UnsupportedVersionError
 from streamlog.wire.handlers import error_messages
 from streamlog.wire.handlers.exchange import Exchange
@@ -24,6 +27,7 @@ from streamlog.wire.handlers.reported_options import (
     ReportedOption,
     listener_values,
 )
+from streamlog.wire.handlers.share_groups import call_share_group, share_group_view
 from streamlog.wire.protocol.codec import Message
 
 if TYPE_CHECKING:
@@ -31,13 +35,15 @@ if TYPE_CHECKING:
 
 TOPIC: Final = 2
 BROKER: Final = 4
-RESOURCE_TYPES: Final = (TOPIC, BROKER, 8, 16, 32)
-"""The valid resource types. Loggers (8), client metrics (16) and groups (32) have no options here."""
+GROUP: Final = 32
+RESOURCE_TYPES: Final = (TOPIC, BROKER, 8, 16, GROUP)
+"""The valid resource types. Loggers (8) and client metrics (16) have no options here."""
 DYNAMIC_TOPIC_CONFIG: Final = 1
 DYNAMIC_BROKER_CONFIG: Final = 2
 DYNAMIC_DEFAULT_BROKER_CONFIG: Final = 3
 STATIC_BROKER_CONFIG: Final = 4
 DEFAULT: Final = 5
+DYNAMIC_GROUP_CONFIG: Final = 8
 SET: Final = 0
 DELETE: Final = 1
 APPEND: Final = 2
@@ -61,8 +67,8 @@ ChangesOf = Callable[[Message, Mapping[str, str], Mapping[str, str]], Changes]
 def describe_configs(exchange: Exchange) -> Message:
     """Handle DescribeConfigs v1-4.
 
-    Returns the options of a topic or broker, each with the source of its value. A broker describes only
-    itself and the cluster-wide defaults (the name ""), not other brokers.
+    Returns the options of a topic, share group or broker, each with the source of its value. A broker
+    describes only itself and the cluster-wide defaults (the name ""), not other brokers.
 
     Versions: v1 adds synonyms and sources, v3 adds types and documentation (KIP-569), and v4 is flexible.
     """
@@ -93,7 +99,7 @@ def describe_configs(exchange: Exchange) -> Message:
 def list_config_resources(exchange: Exchange) -> Message:
     """Handle ListConfigResources v0-1 (KIP-1142).
 
-    Lists topics and brokers. v0 only covers client metrics resources, so its result is always empty.
+    Lists topics, brokers and share groups. v0 only covers client metrics, so its result is always empty.
     """
     cluster, wanted = exchange.cluster, exchange.message["resource_types"] or RESOURCE_TYPES
     if exchange.version < 1:
@@ -102,6 +108,8 @@ def list_config_resources(exchange: Exchange) -> Message:
         return {"error_code": UnsupportedVersionError.code, "config_resources": []}
     brokers = sorted(cluster.metadata.image.brokers)
     names = {TOPIC: sorted(cluster.topics.copy()), BROKER: [str(broker_id) for broker_id in brokers]}
+    if GROUP in wanted:
+        names[GROUP] = group_names(cluster)
     return {
         "config_resources": [
             {"resource_name": name, "resource_type": kind}
@@ -123,7 +131,21 @@ def _entries(exchange: Exchange, kind: int, name: str) -> list[Message]:
                 f"send the request to broker {name}"
             )
         return _broker_entries(exchange, broker_id)
-    raise InvalidRequestError(f"unsupported resource type {kind}: expected 2 (topic) or 4 (broker)")
+    if kind == GROUP:
+        return _group_entries(share_group_view(exchange.cluster, name).settings.options)
+    raise InvalidRequestError(
+        f"unsupported resource type {kind}: expected 2 (topic), 4 (broker) or 32 (group)"
+    )
+
+
+def _group_entries(own: Mapping[str, str]) -> list[Message]:
+    levels, entries = ((own, DYNAMIC_GROUP_CONFIG), (ShareGroupConfig().dotted(), DEFAULT)), []
+    options: list[Option | ReportedOption] = [*ShareGroupConfig.options()]
+    for option in options + [ReportedOption(dotted) for dotted in ShareGroupConfig.without_effect(own)]:
+        dotted = option.dotted
+        given = [_synonym(dotted, level[dotted], source) for level, source in levels if dotted in level]
+        entries.append(_entry(option, given[0]["value"] if given else None, given))
+    return entries
 
 
 def _broker_id(name: str) -> int | None:
@@ -289,7 +311,9 @@ def _altered(exchange: Exchange, changes_of: ChangesOf) -> Message:
     return {"responses": responses}
 
 
-def _without_unknown_resets(options: type[TopicConfig | ClusterConfig], changes: Changes) -> Changes:
+def _without_unknown_resets(
+    options: type[TopicConfig | ClusterConfig | ShareGroupConfig], changes: Changes
+) -> Changes:
     """Drop resets of unknown options. Kafka accepts them, and cleanup scripts rely on that."""
 
     def is_unknown(name: str) -> bool:
@@ -333,5 +357,15 @@ def _alter(
         if fixed:
             raise InvalidRequestError(f"cannot change {', '.join(sorted(fixed))} while the listener is open")
         alter_config(cluster, changes, broker_id, validate_only)
+    elif kind == GROUP:
+        settings = share_group_view(cluster, name).settings
+        changes = _without_unknown_resets(ShareGroupConfig, changes_of(resource, settings.options, {}))
+        event = share_events.ConfigureShareGroup(changes)
+        if validate_only:
+            check_share_options(name, settings, event)
+        else:
+            call_share_group(cluster, name, event)
     else:
-        raise InvalidRequestError(f"unsupported resource type {kind}: expected 2 (topic) or 4 (broker)")
+        raise InvalidRequestError(
+            f"unsupported resource type {kind}: expected 2 (topic), 4 (broker) or 32 (group)"
+        )

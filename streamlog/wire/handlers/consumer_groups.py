@@ -10,7 +10,6 @@ from streamlog.broker.requests.coordinator_api import (
     ConsumerGroupHeartbeat,
     ConsumerGroupHeartbeatReply,
     ConsumerMember,
-    PartitionId,
     preferred_assignor,
 )
 from streamlog.cluster.remote_clients.access_control import Operation, ResourceType
@@ -52,7 +51,7 @@ def heartbeat(exchange: Exchange) -> Message | None:
     try:
         matched_topics = _matched_topics(exchange)
     except StreamlogError as error:
-        return _failed(error)
+        return error_fields(error)
     event = ConsumerGroupHeartbeat(
         token=0,
         member_id=member_id,
@@ -74,10 +73,10 @@ def heartbeat(exchange: Exchange) -> Message | None:
             "member_id": member_id,
             "member_epoch": reply.member_epoch,
             "heartbeat_interval_ms": reply.heartbeat_interval_ms,
-            "assignment": None if reply.assignment is None else _assignment(reply.assignment),
+            "assignment": None if reply.assignment is None else assignment_of(reply.assignment),
         }
 
-    submit_group_event(exchange, request["group_id"], event, done, _failed, allow_empty_id=True)
+    submit_group_event(exchange, request["group_id"], event, done, error_fields, allow_empty_id=True)
     return None
 
 
@@ -115,7 +114,7 @@ def describe(exchange: Exchange) -> Message:
         try:
             groups.append(_described(exchange, group_id))
         except StreamlogError as error:
-            groups.append({"group_id": group_id, **_failed(error)})
+            groups.append({"group_id": group_id, **error_fields(error)})
     return {"groups": groups}
 
 
@@ -150,13 +149,13 @@ def _member(member: ConsumerMember) -> Message:
         "client_host": member.client_host,
         "subscribed_topic_names": list(member.topic_names),
         "subscribed_topic_regex": member.pattern,
-        "assignment": _assignment(sorted(member.held), with_names=True),
-        "target_assignment": _assignment(member.target, with_names=True),
+        "assignment": assignment_of(sorted(member.held), with_names=True),
+        "target_assignment": assignment_of(member.target, with_names=True),
         "member_type": CONSUMER_MEMBER_TYPE,
     }
 
 
-def _assignment(partitions: Iterable[PartitionId], *, with_names: bool = False) -> Message:
+def assignment_of(partitions: Iterable[tuple[str, int, str]], *, with_names: bool = False) -> Message:
     topics: dict[str, Message] = {}
     for name, number, topic_id in partitions:
         topic = topics.setdefault(topic_id, {"topic_id": bytes.fromhex(topic_id), "partitions": []})
@@ -166,5 +165,5 @@ def _assignment(partitions: Iterable[PartitionId], *, with_names: bool = False) 
     return {"topic_partitions": list(topics.values())}
 
 
-def _failed(error: StreamlogError) -> Message:
+def error_fields(error: StreamlogError) -> Message:
     return {"error_code": error.code, "error_message": str(error)[:MESSAGE_CHARACTERS_MAX]}

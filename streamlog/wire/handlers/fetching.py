@@ -16,9 +16,9 @@ Not implemented: fetch sessions (KIP-227). Responses carry no session, which the
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Protocol
 
-from streamlog.broker.turns.watching import Watch, Watcher
+from streamlog.broker.turns.watching import Watch, Watched, Watcher
 from streamlog.cluster.remote_clients.replica_selection import nearest_replica
 from streamlog.cluster.remote_clients.serving_clients import (
     CONVERTED_BYTES_MAX,
@@ -59,11 +59,31 @@ def fetch(exchange: Exchange) -> Message | None:
     """
     if exchange.message["session_epoch"] not in NO_SESSION_EPOCHS:
         return {"error_code": FetchSessionIdNotFoundError.code, "responses": []}
-    connection = exchange.connection
-    watches = connection.watches
+    return Fetching(exchange, watches_of(exchange.connection)).begin()
+
+
+def watches_of(connection: Connection) -> Watches:
+    watches: Watches | None = connection.watches
     if watches is None:
         watches = connection.watches = Watches(connection)
-    return Fetching(exchange, watches).begin()
+    return watches
+
+
+def fetch_bytes_max(exchange: Exchange) -> int:
+    """Return the response size that the request and the client's quota allow."""
+    bytes_max: int = min(exchange.message["max_bytes"], FETCH_BYTES_MAX)
+    if exchange.cluster.metadata.image.client_quotas:
+        return min(bytes_max, exchange.listener.throttle.fetch_bytes_max(exchange))
+    return bytes_max
+
+
+class Parked(Protocol):
+    """A Fetch or ShareFetch that waits for records. `Fetching` documents the methods."""
+
+    def fetch_positions(self) -> tuple[str, dict[tuple[str, int], int]]: ...
+    def refetch(self) -> None: ...
+    def finish_now(self) -> None: ...
+    def stop(self) -> None: ...
 
 
 class Fetching:
@@ -81,9 +101,7 @@ class Fetching:
         }
         self._wanted: list[tuple[str, Message]] = [(topic, part) for (topic, _), part in wanted.items()]
         self._ids = {topic["topic"]: topic["topic_id"] for topic in topics}
-        self._bytes_max = min(request["max_bytes"], FETCH_BYTES_MAX)
-        if exchange.cluster.metadata.image.client_quotas:
-            self._bytes_max = min(self._bytes_max, exchange.listener.throttle.fetch_bytes_max(exchange))
+        self._bytes_max = fetch_bytes_max(exchange)
         self._bytes_min = min(request["min_bytes"], self._bytes_max)
         self._timer: Timer | None = None
 
@@ -226,7 +244,7 @@ class Watches:
         self._watcher = Watcher(cluster.runtime, cluster.watch_lock, cluster.waiting_fetches)
         self._watcher.waiter = self  # the watcher calls `self.set` when a partition changes
         self._watches: dict[tuple[str, int], Watch] = {}
-        self._parked: Fetching | None = None
+        self._parked: Parked | None = None
         self._is_due = False
 
     def __repr__(self) -> str:
@@ -237,7 +255,7 @@ class Watches:
         parked = self._parked
         return ("", {}) if parked is None else parked.fetch_positions()
 
-    def park(self, fetching: Fetching, wanted: list[tuple[str, int]]) -> None:
+    def park(self, fetching: Parked, wanted: list[tuple[str, int]]) -> None:
         """Park a fetch until one of these partitions changes. The caller must read again afterwards."""
         self._parked = fetching
         self._watcher.waiting.append(None)  # adds this fetch to the cluster's count of waiting fetches
@@ -252,12 +270,16 @@ class Watches:
                 source = None if broker is None else broker.partition(*key)
             except StreamlogError:
                 continue  # the next read reports the error
-            known = watches.get(key)
-            if source is None or (known is not None and known.source is source):
-                continue
+            if source is not None:
+                self.watch(key, source)
+
+    def watch(self, key: tuple[str, int], source: Watched) -> None:
+        """Watch a partition, which may belong to another broker."""
+        known = self._watches.get(key)
+        if known is None or known.source is not source:
             if known is not None:  # the topic was recreated, or the broker was restarted
                 self._watcher.unwatch(known)
-            watches[key] = self._watcher.watch(source, key)
+            self._watches[key] = self._watcher.watch(source, key)
 
     def unpark(self) -> None:
         """Remove the parked fetch, if there is one."""

@@ -5,14 +5,20 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streamlog.broker.requests.api import GroupRequest
-from streamlog.broker.requests.coordinator_api import DeleteGroup, OffsetDelete, OffsetDeleteReply
+from streamlog.broker.requests.coordinator_api import (
+    DeleteGroup,
+    OffsetDelete,
+    OffsetDeleteReply,
+    share_events,
+)
 from streamlog.cluster.cluster import REQUEST_WAIT_MS
 from streamlog.cluster.remote_clients.access_control import ResourceType
-from streamlog.errors import GroupIdNotFoundError, StreamlogError
+from streamlog.errors import GroupIdNotFoundError, InvalidRequestError, StreamlogError
 from streamlog.record import TopicPartition
 from streamlog.wire.handlers.authorized_operations import OPERATIONS_OMITTED, authorized_operations
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.membership import submit_group_event
+from streamlog.wire.handlers.share_groups import call_share_group, listed_share_groups, share_group_view
 from streamlog.wire.protocol.codec import Message
 
 if TYPE_CHECKING:
@@ -34,6 +40,7 @@ def list_groups(exchange: Exchange) -> Message:
         groups = [
             group for group in exchange.broker.coordinators.groups.groups() if not group.machine.is_vacant
         ]
+        share_groups = listed_share_groups(exchange)
     except StreamlogError as error:
         return {"error_code": error.code, "groups": []}
     found = [
@@ -48,7 +55,7 @@ def list_groups(exchange: Exchange) -> Message:
     return {
         "groups": [
             group
-            for group in found
+            for group in [*found, *share_groups]
             if (not states or group["group_state"].lower() in states)
             and (not types or group["group_type"] in types)
         ]
@@ -121,13 +128,23 @@ def delete_groups(exchange: Exchange) -> Message:
     results = []
     for group_id in dict.fromkeys(exchange.message["groups_names"]):
         try:
-            if exchange.broker.coordinators.groups.group(group_id) is None:
-                raise GroupIdNotFoundError(f"group {group_id!r} does not exist", group_id=group_id)
-            exchange.broker.call(GroupRequest(group_id, DeleteGroup(token=0)), REQUEST_WAIT_MS)
+            _delete(exchange, group_id)
             results.append({"group_id": group_id})
         except StreamlogError as error:
             results.append({"group_id": group_id, "error_code": error.code})
     return {"results": results}
+
+
+def _delete(exchange: Exchange, group_id: str) -> None:
+    group = exchange.broker.coordinators.groups.group(group_id)
+    if group_id and share_group_view(exchange.cluster, group_id).exists:
+        if group is not None and not group.machine.is_vacant:  # the request does not specify the type
+            raise InvalidRequestError(f"{group_id!r} is both a consumer group and a share group")
+        call_share_group(exchange.cluster, group_id, share_events.DeleteShareGroup())
+    elif group is None:
+        raise GroupIdNotFoundError(f"group {group_id!r} does not exist", group_id=group_id)
+    else:
+        exchange.broker.call(GroupRequest(group_id, DeleteGroup(token=0)), REQUEST_WAIT_MS)
 
 
 def offset_delete(exchange: Exchange) -> None:

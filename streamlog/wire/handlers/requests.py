@@ -17,7 +17,7 @@ from collections.abc import Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from streamlog.broker.requests.coordinator_api import CONSUMER_OFFSETS_TOPIC
+from streamlog.broker.requests.coordinator_api import CONSUMER_OFFSETS_TOPIC, SHARE_STATE_TOPIC
 from streamlog.errors import InvalidRequestError, UnsupportedVersionError
 from streamlog.wire.handlers.exchange import API_VERSIONS, Exchange
 from streamlog.wire.protocol.codec import APIS, Message, decode_request, read_request_header
@@ -63,6 +63,10 @@ def _is_slow_metadata(exchange: Exchange) -> bool:
 def _must_create_offsets_topic(exchange: Exchange) -> bool:
     """Return whether the offsets topic must be created first, which may mean waiting for a controller."""
     return CONSUMER_OFFSETS_TOPIC not in exchange.cluster.topics
+
+
+def _must_create_share_topic(exchange: Exchange) -> bool:
+    return SHARE_STATE_TOPIC not in exchange.cluster.topics
 
 
 SERVED: Final[dict[int, Served]] = {
@@ -119,7 +123,11 @@ SERVED: Final[dict[int, Served]] = {
     69: Served(0, 1, "consumer_groups", "describe", is_slow=True),
     74: Served(0, 1, "configs", "list_config_resources", is_slow=True),
     75: Served(0, 0, "administration", "describe_topic_partitions", is_slow=True),
-    76: Served(1, 1, "unsupported_groups", "heartbeat"),
+    76: Served(1, 1, "share_groups", "heartbeat", is_slow=_must_create_share_topic),
+    77: Served(1, 1, "share_groups", "describe", is_slow=True),
+    78: Served(1, 2, "share_fetching", "handle"),
+    79: Served(1, 2, "share_fetching", "handle"),
+    90: Served(0, 1, "share_groups", "describe_offsets", is_slow=True),
 }
 
 

@@ -244,25 +244,6 @@ ConsumerGroupHeartbeat response
       topic_id uuid
       partitions []int32
 
-ShareGroupHeartbeat request
-  group_id string
-  member_id string
-  member_epoch int32
-  rack_id string? =null
-  subscribed_topic_names []string? =null
-
-ShareGroupHeartbeat response
-  throttle_time_ms int32
-  error_code int16
-  error_message string? =null
-  member_id string? =null
-  member_epoch int32
-  heartbeat_interval_ms int32
-  assignment {}? =null
-    topic_partitions []
-      topic_id uuid
-      partitions []int32
-
 ConsumerGroupDescribe request
   group_ids []string
   include_authorized_operations bool

@@ -15,7 +15,7 @@ Each line of a table defines one field:
 3. A field's versions are a subset of its parent's, and tagged fields exist only in flexible versions.
 
 Sources: Kafka's protocol guide and the KIPs that changed the protocol, up to 4.x.
-Not implemented: share groups (except their heartbeat), delegation tokens, and APIs that only brokers and
+Not implemented: changing a share group's offsets, delegation tokens, and APIs that only brokers and
 controllers use.
 """
 
@@ -87,7 +87,11 @@ API_TABLE = """
 72 PushTelemetry                0     0+     cluster
 74 ListConfigResources          0-1   0+     cluster
 75 DescribeTopicPartitions      0     0+     topics
-76 ShareGroupHeartbeat          1     0+     groups
+76 ShareGroupHeartbeat          1     0+     share
+77 ShareGroupDescribe           1     0+     share
+78 ShareFetch                   1-2   0+     share
+79 ShareAcknowledge             1-2   0+     share
+90 DescribeShareGroupOffsets    0-1   0+     share
 """
 
 # The names of the remaining APIs, for error messages about unsupported requests.
@@ -113,9 +117,6 @@ OTHER_APIS = """
 67 AllocateProducerIds
 70 ControllerRegistration
 73 AssignReplicasToDirs
-77 ShareGroupDescribe
-78 ShareFetch
-79 ShareAcknowledge
 80 AddRaftVoter
 81 RemoveRaftVoter
 82 UpdateRaftVoter
@@ -126,7 +127,6 @@ OTHER_APIS = """
 87 ReadShareGroupStateSummary
 88 StreamsGroupHeartbeat
 89 StreamsGroupDescribe
-90 DescribeShareGroupOffsets
 91 AlterShareGroupOffsets
 92 DeleteShareGroupOffsets
 """

@@ -16,6 +16,7 @@ from streamlog.wire.server.connection import MAPPED, Connection
 
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
+    from streamlog.wire.handlers.share_sessions import ShareSession
     from streamlog.wire.server.listener import Listener
 
 _LOGGER = Logger()
@@ -47,6 +48,8 @@ class Endpoint:
             raise
         self.port: int = self._socket.getsockname()[1]
         self.connections: dict[Connection, None] = {}
+        self.share_sessions: dict[tuple[str, str], ShareSession] = {}
+        """The open sessions, by group ID and member ID."""
         self._held: dict[Connection, None] = {}
         self._missed_ms: int | None = None
         """The time at which a client request first found the broker down."""
@@ -145,6 +148,9 @@ class Endpoint:
             del self.connections[connection]
             self.listener.traffic.connections -= 1
         self._held.pop(connection, None)
+        for session in list(self.share_sessions.values()):
+            if session.connection is connection:
+                session.close()
 
     def close(self) -> None:
         """Close the listening socket and all connections."""

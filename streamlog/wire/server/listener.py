@@ -24,6 +24,7 @@ from streamlog.wire.handlers.readers import Readers
 from streamlog.wire.handlers.requests import Requests
 from streamlog.wire.handlers.topic_ids import TopicIds
 from streamlog.wire.security.security import Security, SecurityOptions, checked_options
+from streamlog.wire.server.dead_letters import DeadLetters
 from streamlog.wire.server.endpoint import Endpoint
 from streamlog.wire.server.memory import ClientMemory
 from streamlog.wire.server.metrics import Traffic
@@ -154,6 +155,7 @@ class Listener:
         self.memory = ClientMemory(self.options.clients_bytes_max, self.reactor, self._connections)
         self.requests = Requests(self._workers)
         self.readers = Readers()
+        self.dead_letters = DeadLetters(cluster, self.reactor, self._workers)
         self.topic_ids = TopicIds(cluster)
         self.endpoints: dict[int, Endpoint] = {}
         self._host, self._port = host, port

@@ -4,7 +4,7 @@ r"""Enforce client quotas by charging each request and throttling clients that e
                      \--> over a quota --> sent with throttle_time_ms, then the connection is muted (KIP-219)
 
     producer_byte_rate    bytes of Produce requests
-    consumer_byte_rate    bytes of Fetch responses, capped at the remaining quota except for the first batch
+    consumer_byte_rate    bytes of fetch responses, capped at the remaining quota except for the first batch
     request_percentage    thread time spent on requests of any kind, where 100 is one full thread
 
 As in Kafka, each broker tracks usage separately. While no quotas are set, requests bypass this module.
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streamlog.wire.handlers.exchange import Exchange
 
 PRODUCE: Final = 0
-FETCH: Final = 1
+FETCHES: Final = (1, 78)
 UNLIMITED: Final = 1 << 31
 SASL: Final = (17, 36)
 """The SASL API keys. They are not charged, because the user is not known yet."""
@@ -74,7 +74,7 @@ class Throttle:
         throttle_ms, usage = (0, None) if message is None else self._charge(exchange, REQUEST_PERCENTAGE, 0)
         if exchange.api_key == PRODUCE:
             bytes_ms, of_bytes = self._charge(exchange, PRODUCER_BYTE_RATE, exchange.size_bytes)
-        elif exchange.api_key == FETCH:
+        elif exchange.api_key in FETCHES:
             size_bytes = sum([len(buffer) for buffer in exchange.buffers])
             bytes_ms, of_bytes = self._charge(exchange, CONSUMER_BYTE_RATE, size_bytes)
         else:
