@@ -53,12 +53,12 @@ def free_ports(count: int) -> list[int]:
 
 @contextmanager
 def kafka_brokers(
-    directory: Path, count: int = BROKERS, options: Mapping[str, object] | None = None
+    directory: Path, count: int = BROKERS, options: Mapping[str, object] | None = None, processes: list[subprocess.Popen[bytes]] | None = None
 ) -> Iterator[str]:
     """Start `count` brokers with a 512 MB heap each, and yield their `bootstrap.servers`.
 
     `options` override Kafka's defaults. In their values, `{port}` and `{controller}` are replaced by each
-    broker's ports.
+    broker's ports. The brokers are added to `processes`, for `restart_brokers`.
     """
     libraries = kafka_libraries()
     cluster_id = base64.urlsafe_b64encode(b"streamlog" + os.urandom(7)).decode().rstrip("=")
@@ -67,7 +67,7 @@ def kafka_brokers(
     overrides = "".join(f"{name}={value}\n" for name, value in (options or {}).items())
     voters = ",".join(f"{number}@127.0.0.1:{port}" for number, port in enumerate(controllers, 1))
     java = ["java", "-Xmx512m", "-XX:+UseG1GC", "-cp", f"{libraries}/*"]
-    servers: list[subprocess.Popen[bytes]] = []
+    servers: list[subprocess.Popen[bytes]] = [] if processes is None else processes
     try:
         for number, (port, controller) in enumerate(zip(ports, controllers, strict=True), 1):
             properties = directory / f"kafka-{number}.properties"
@@ -80,6 +80,8 @@ def kafka_brokers(
                 # With the default of 3, groups would wait forever on a smaller cluster.
                 f"offsets.topic.replication.factor={min(count, 3)}\n"
                 f"transaction.state.log.replication.factor={min(count, 3)}\ntransaction.state.log.min.isr=1\n"
+                f"share.coordinator.state.topic.replication.factor={min(count, 3)}\n"
+                "share.coordinator.state.topic.min.isr=1\n"
                 + overrides.format(port=port, controller=controller)
             )
             subprocess.run(
@@ -103,6 +105,15 @@ def kafka_brokers(
             server.kill()
         for server in servers:
             server.wait()
+
+
+def restart_brokers(bootstrap: str, processes: list[subprocess.Popen[bytes]]) -> None:
+    """Kill the brokers, and start them again on their data."""
+    for number, process in enumerate(processes):
+        process.kill()
+        process.wait()
+        processes[number] = subprocess.Popen(process.args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    _wait_for_brokers(bootstrap, processes)
 
 
 def _wait_for_brokers(bootstrap: str, servers: list[subprocess.Popen[bytes]]) -> None:

@@ -5,6 +5,7 @@ or with a few methods overridden. These modules replace the embedded broker belo
 
     connection                         topics, offsets and groups, through Kafka's admin API
     producer, consumer, transactions   the hot paths, through librdkafka (confluent-kafka)
+    share_*                            job queues, through its share consumer and `direct_requests`
 
 Operations that a Kafka client cannot perform, such as fault injection, backups and access to the raw log,
 raise UnsupportedOperationError.

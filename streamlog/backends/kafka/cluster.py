@@ -45,7 +45,7 @@ class KafkaCluster(Cluster):
         """Wrap a connection. Applications call `streamlog.connect` instead."""
         close_all_at_exit()
         super().__init__(
-            registry.add(connection, KafkaAdmin(connection), KafkaClients(connection), object(), {})
+            registry.add(connection, KafkaAdmin(connection, self), KafkaClients(connection), object(), {})
         )
 
     def __repr__(self) -> str:

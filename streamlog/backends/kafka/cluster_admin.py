@@ -27,6 +27,8 @@ from streamlog.errors import (
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.queues.backend import ShareGroups
     from streamlog.core.cluster.cluster_image import TopicImage
 
 ANY_TOPIC: Final = "__consumer_offsets"
@@ -86,8 +88,9 @@ class KafkaBrokers(list[KafkaBroker]):
 class KafkaAdmin:
     """Administers a Kafka cluster through a `Connection`."""
 
-    def __init__(self, connection: Connection) -> None:
-        self._connection = connection
+    def __init__(self, connection: Connection, cluster: Cluster) -> None:
+        self._connection, self._cluster = connection, cluster
+        self._share_groups: ShareGroups | None = None
 
     def summary(self) -> str:
         return plural(sum(not topic.is_hidden for topic in self._connection.topics.values()), "topic")
@@ -102,6 +105,12 @@ class KafkaAdmin:
 
     def groups(self) -> list[str]:
         return self._connection.coordinator.names()
+
+    def share_groups(self) -> ShareGroups:
+        from streamlog.backends.kafka.share_groups import KafkaShareGroups
+
+        self._share_groups = self._share_groups or KafkaShareGroups(self._cluster, self._connection)
+        return self._share_groups
 
     # -- topics ----------------------------------------------------------------------------------------------
 

@@ -71,8 +71,9 @@ CLOSE_MS: Final = 5_000
 HIGH_WATERMARK: Final = -1
 SETTLE_MS_MAX: Final = 10_000
 """The longest wait for the brokers to report a change. They never will if another client has undone it."""
-OVERRIDE_SOURCES: Final = (1, 2)
-"""The ConfigSource values of options that were set on the topic or broker itself."""
+GROUP_SOURCE: Final = 8
+OVERRIDE_SOURCES: Final = (1, 2, GROUP_SOURCE)
+"""The ConfigSource values of options that were set on the topic, broker or group itself."""
 CONNECT_MS_MIN: Final = 250
 RECOVERY: Final = {"metadata.recovery.strategy": "none"}
 """Options for transactional producers only.
@@ -499,7 +500,7 @@ class Connection:
         self.alter_configs("TOPIC", name, changes)
 
     def configs(self, kind: str, name: str) -> dict[str, Any]:
-        """Return the options of a "TOPIC" or "BROKER" by name, as confluent-kafka ConfigEntry objects."""
+        """Return the options of a "TOPIC", "BROKER" or "GROUP" by name, as ConfigEntry objects."""
         self.check_usable()
         resource = administration.ConfigResource(getattr(administration.ConfigResource.Type, kind), name)
         found: dict[str, Any] = self.admin.ask(
@@ -510,7 +511,7 @@ class Connection:
 
     @_changes_topics
     def alter_configs(self, kind: str, name: str, changes: Mapping[str, str | None]) -> None:
-        """Set options of a topic or broker (KIP-339). A value of None resets an option."""
+        """Set options of a topic, broker or group (KIP-339). A value of None resets an option."""
         self.check_usable()
         operations = administration.AlterConfigOpType
         entries = [
@@ -536,6 +537,9 @@ class Connection:
         if kind == "TOPIC":
             self.changes.change(name, request, context)
             wait_for_options(self, name, lambda options: _are_applied(changes, options or {}), wait_ms)
+        elif kind == "GROUP":
+            self.admin.ask(request, context)
+            wait_for_options(self, name, lambda options: _are_applied(changes, options or {}), wait_ms, kind)
         else:
             # Only the named broker can handle this request, so trying another client would not help. Keep a
             # reference to the client until the request completes.

@@ -45,17 +45,18 @@ def wait_until(connection: Connection, condition: Callable[[], bool], timeout_ms
 
 
 def wait_for_options(
-    connection: Connection, topic: str, is_current: Callable[[dict[str, Any] | None], bool], timeout_ms: int
+    connection: Connection, topic: str, is_current: Callable[[dict[str, Any] | None], bool], timeout_ms: int, kind: str = "TOPIC"
 ) -> bool:
     """Wait until each broker reports the expected topic options. Return False if one lags for too long.
 
     Args:
         is_current: Receives the options that one broker reports, or None if it does not know the topic.
+        kind: With "GROUP", `topic` is the name of a group.
 
     Raises:
         TopicAuthorizationError: The user may not read the options of the topic.
     """
-    resources = [ConfigResource(ConfigResource.Type.TOPIC, topic)]
+    resources = [ConfigResource(getattr(ConfigResource.Type, kind), topic)]
     unconfirmed = {node.id: node for node in connection.describe_cluster().nodes}
     behind: set[int] = set()
     futures: dict[int, Future[Any]] = {}
@@ -64,7 +65,7 @@ def wait_for_options(
     def has_change(future: Future[Any]) -> bool:
         if error_code(future) == KafkaError.UNKNOWN_TOPIC_OR_PART:
             return is_current(None)
-        context = f"the options of topic {topic!r} could not be read"
+        context = f"the options of {kind.lower()} {topic!r} could not be read"
         return is_current(connection.result(future, context, topic=topic))
 
     def have_caught_up() -> bool:

@@ -12,6 +12,8 @@ import pytest
 
 import streamlog
 
+pytest.register_assert_rewrite("tests.spec.share_rules")
+
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:

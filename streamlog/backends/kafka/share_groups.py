@@ -1,0 +1,152 @@
+"""The `ShareGroups` of a Kafka cluster.
+
+Invariant: with dead letters, the delivery limit on the brokers is one more than `delivery_count_limit`. The
+extra delivery lets a member write the letter of a job whose last lock expired. Kafka's own dead letters
+(KIP-1191) are not used, because by default their topic's name must start with "dlq.".
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final
+
+import confluent_kafka
+from msgspec.structs import replace
+
+from streamlog.backends.kafka.connection import GROUP_SOURCE, Connection
+from streamlog.backends.kafka.direct_requests import DirectRequests
+from streamlog.backends.kafka.share_copies import retries_of
+from streamlog.backends.kafka.share_membership import KafkaShareMembership
+from streamlog.backends.kafka.share_pool import SharePool
+from streamlog.backends.kafka.share_progress import ShareProgress
+from streamlog.client.queues.job import QueueStatus
+from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+from streamlog.core.group.group_events import DeleteGroup
+from streamlog.errors import ConfigError, GroupIdNotFoundError, UnsupportedOperationError
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import TopicPartition
+
+LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
+DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
+WORKER_RECORDS_MAX: Final = 32
+"""The size of a worker's fetch, which the broker rounds up to whole batches."""
+
+
+class KafkaShareGroups:
+    """Implements `ShareGroups`."""
+
+    members_take_turns = True
+
+    def __init__(self, cluster: Cluster, connection: Connection) -> None:
+        self._cluster, self._connection = cluster, connection
+        self._progress = partial(ShareProgress, cluster, connection)
+        self._lock = connection.runtime.lock()
+        self._pools: dict[object, SharePool] = {}
+
+    def names(self) -> list[str]:
+        responses = DirectRequests(self._connection).ask_brokers("ListGroups", 5, types_filter=["share"])
+        return sorted({group["group_id"] for response in responses for group in response["groups"]})
+
+    def _options(self, group_id: str) -> dict[str, Any]:
+        if not hasattr(confluent_kafka, "ShareConsumer"):
+            raise UnsupportedOperationError(
+                f"confluent-kafka {confluent_kafka.__version__} has no share consumer; "
+                "run pip install 'confluent-kafka>=2.16'"
+            )
+        return self._connection.configs("GROUP", group_id)
+
+    def config(self, group_id: str) -> ShareGroupConfig:
+        options = self._options(group_id)
+        names = options.keys() & ShareGroupConfig.DOTTED.values()
+        config = ShareGroupConfig().with_stored({name: options[name].value for name in names if options[name].value})
+        return replace(config, delivery_count_limit=max(1, config.delivery_count_limit - bool(config.dead_letters)))
+
+    def declare(
+        self,
+        group_id: str,
+        topics: tuple[str, ...],
+        changes: Mapping[str, str | None],
+        defaults: Mapping[str, str],
+    ) -> None:
+        if group_id in self._connection.coordinator.names():
+            raise GroupIdNotFoundError(
+                f"{group_id!r} is a consumer group, and on Kafka a share group needs another name", group_id=group_id
+            )
+        before = self.config(group_id)
+        own = {name: one.value for name, one in self._options(group_id).items() if one.source == GROUP_SOURCE}
+        wanted = {**own, **changes}
+        wanted |= {name: value for name, value in defaults.items() if wanted.get(name) is None}
+        if LIMIT in changes or DEAD_LETTERS in changes:
+            limit = changes.get(LIMIT, before.delivery_count_limit) or ShareGroupConfig().delivery_count_limit
+            wanted[LIMIT] = str(int(limit) + bool(wanted.get(DEAD_LETTERS)))
+        try:
+            different = {name: value for name, value in wanted.items() if value != own.get(name)}
+            self._connection.alter_configs("GROUP", group_id, different)
+        except ConfigError as error:
+            if LIMIT not in str(error) or not wanted.get(DEAD_LETTERS):
+                raise
+            message = f"{error} With dead letters, the brokers must allow delivery_count_limit + 1"
+            raise ConfigError(message, option="delivery_count_limit", value=changes.get(LIMIT)) from error
+
+    def topics(self, group_id: str) -> list[str]:
+        return sorted({tp.topic for tp in self._progress(group_id).stored()})
+
+    def offsets(self, group_id: str) -> dict[TopicPartition, int]:
+        backlogs = self._progress(group_id).backlogs(self.topics(group_id))
+        return {tp: backlog.start for tp, backlog in backlogs.items()}
+
+    def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
+        progress, retries = self._progress(group_id), retries_of(self._cluster, group_id).status()
+        backlogs = progress.backlogs(topics or self.topics(group_id))
+        return QueueStatus(
+            waiting=sum(backlog.lag for backlog in backlogs.values()) + retries.due_count,
+            running=None,
+            delayed=retries.count - retries.due_count,
+            dead=None,
+            oldest_age=None,
+            members=len(progress.members()),
+        )
+
+    def delete(self, group_id: str) -> None:
+        own = [name for name, entry in self._options(group_id).items() if entry.source == GROUP_SOURCE]
+        if group_id in self._connection.coordinator.names():
+            raise GroupIdNotFoundError(f"{group_id!r} is a consumer group, not a share group", group_id=group_id)
+        try:
+            self._connection.call_group(group_id, DeleteGroup())
+        except GroupIdNotFoundError:
+            if not own:  # until its first member joins, a group consists only of options
+                raise
+        self._connection.alter_configs("GROUP", group_id, dict.fromkeys(own))
+        retries_of(self._cluster, group_id).delete()
+
+    def join(
+        self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
+    ) -> KafkaShareMembership:
+        key, group_config = (group_id, topics) if is_worker else object(), self.config(group_id)
+        with self._lock:
+            if key not in self._pools:
+                self._pools[key] = SharePool(self._cluster, self._connection, group_id, topics, group_config)
+            pool = self._pools[key]
+            pool.members += 1
+        try:
+            with pool.lock:
+                pool.config, records_max = group_config, config.max_poll_records
+                pool.add_client(min(records_max, WORKER_RECORDS_MAX) if is_worker else records_max)
+        except BaseException:
+            self._leave(key)
+            raise
+        is_empty = partial(self._progress(group_id).is_empty, pool) if config.stop_at_end else None
+        return KafkaShareMembership(pool, is_worker, is_empty, partial(self._leave, key))
+
+    def _leave(self, key: object) -> None:
+        with self._lock:
+            pool = self._pools[key]
+            pool.members -= 1
+            if pool.members:
+                return
+            del self._pools[key]
+        pool.close()

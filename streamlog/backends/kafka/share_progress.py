@@ -1,0 +1,119 @@
+"""The progress of a share group on Kafka, and the test for `stop_at_end`.
+
+Kafka reports the stored start offset, which is the one from before the last acknowledgement, and the lag
+(KIP-1226). The lag can include transaction markers and aborted or deleted records indefinitely.
+"""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog.backends.kafka.direct_requests import DirectRequests
+from streamlog.backends.kafka.share_copies import retries_of
+from streamlog.client.scheduling.index import find_topic
+from streamlog.errors import GroupIdNotFoundError
+from streamlog.record import TopicPartition
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from streamlog.backends.kafka.connection import Connection
+    from streamlog.backends.kafka.share_pool import SharePool
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.core.replica.replica import ReplicaState
+
+QUIET_MS: Final = 2_000
+"""The time within which an assigned client receives an available job."""
+
+
+class Backlog(msgspec.Struct, frozen=True):
+    """The offsets of a partition, of which at most `lag` are unfinished."""
+
+    start: int
+    end: int
+    lag: int
+    finished: int
+    """An upper bound on the number of finished ones."""
+
+
+class ShareProgress:
+    """Reads the offsets and the members of one group."""
+
+    def __init__(self, cluster: Cluster, connection: Connection, group_id: str) -> None:
+        self._cluster, self._connection, self._group_id = cluster, connection, group_id
+        self._ask = DirectRequests(connection).ask_coordinator
+        self._state: object = None
+        self._state_ms = 0
+
+    def stored(self) -> dict[TopicPartition, tuple[int, int]]:
+        """Return the start offset and the lag of each partition that the group knows. Either may be -1."""
+        wanted = [{"group_id": self._group_id, "topics": None}]
+        return {
+            TopicPartition(topic["topic_name"], part["partition_index"]): (part["start_offset"], part["lag"])
+            for topic in self._ask(self._group_id, "DescribeShareGroupOffsets", 1, groups=wanted)["topics"]
+            for part in topic["partitions"]
+        }
+
+    def members(self) -> list[Any]:
+        try:
+            return list(self._ask(self._group_id, "ShareGroupDescribe", 1, group_ids=[self._group_id])["members"])
+        except GroupIdNotFoundError:
+            return []
+
+    def _views(self, topics: Iterable[str]) -> dict[TopicPartition, ReplicaState]:
+        with self._connection.together():
+            images = filter(None, (find_topic(self._cluster, topic) for topic in topics))
+            tps = [TopicPartition(one.name, number) for one in images for number in range(len(one.partitions))]
+            return {tp: self._connection.view(tp) for tp in tps}
+
+    def backlogs(self, topics: Iterable[str]) -> dict[TopicPartition, Backlog]:
+        found = {}
+        views, stored = self._views(topics), self.stored()  # in this order, no lag means that `end` is reached
+        for tp, view in views.items():
+            (first, lag), end = stored.get(tp, (-1, -1)), view.high_watermark
+            start = end if lag == 0 else min(end, max(first, view.log_start_offset))
+            if lag < 0:
+                found[tp] = Backlog(start, end, end - start, 0)
+            else:
+                found[tp] = Backlog(start, end, min(lag, end - start), max(0, end - first - lag))
+        return found
+
+    def is_empty(self, pool: SharePool) -> bool:
+        """Return whether the topics of an idle pool have no unfinished job, and no retry is scheduled."""
+        backlogs, retries = self.backlogs(pool.topics), retries_of(self._cluster, self._group_id)
+        if retries.status().count:
+            return False
+        lagging = {tp: backlog for tp, backlog in backlogs.items() if backlog.lag}
+        if lagging and not self._has_only_gaps(pool, lagging):
+            return False
+        # A job may have been replaced by a copy meanwhile.
+        ends = {tp: view.high_watermark for tp, view in self._views(pool.topics).items()}
+        return ends == {tp: backlog.end for tp, backlog in backlogs.items()}
+
+    def _has_only_gaps(self, pool: SharePool, lagging: dict[TopicPartition, Backlog]) -> bool:
+        """Return whether offsets without jobs explain the lag, and a job would have been delivered by now."""
+        members, now_ms = self.members(), pool.runtime.clock.monotonic_ms()
+        assigned = {
+            (topic["topic_name"], number)
+            for member in members
+            for topic in member["assignment"]["topic_partitions"]
+            for number in topic["partitions"]
+        }
+        is_alone = len(members) <= pool.members and all(member["client_id"] == pool.client_id for member in members)
+        state = (lagging, is_alone, pool.acquired)
+        if state != self._state or not assigned.issuperset(lagging):
+            self._state, self._state_ms = state, now_ms
+        if now_ms - self._state_ms < QUIET_MS + (0 if is_alone else pool.config.record_lock_duration_ms):
+            return False
+        self._state_ms = now_ms
+        retries_of(self._cluster, self._group_id).move_due(self._connection.request_ms)
+        for tp, backlog in lagging.items():
+            with self._cluster.consumer(isolation_level=pool.config.isolation_level, stop_at_end=True) as reader:
+                reader.assign([tp])
+                reader.seek(tp, backlog.start)
+                if next(islice(reader, backlog.finished, None), None) is not None:
+                    return False
+        return True

@@ -1,0 +1,150 @@
+"""Job queues on Apache Kafka: the rules of `tests/spec/share_rules.py`, and the features that Kafka lacks."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import threading
+import time
+from base64 import urlsafe_b64encode
+
+import pytest
+
+pytest.importorskip("confluent_kafka", minversion="2.16")
+
+import streamlog
+from benchmarks.kafka_brokers import kafka_brokers, restart_brokers
+from streamlog import errors
+from tests.integration.kafka.broker import LIGHT, PASSWORDS
+from tests.spec.share_rules import RULES, SHORT_LOCK_MS, World, counts, raw_broker_failure
+from tests.waiting import until
+from tests.wire.wire_client import WireClient
+
+
+@pytest.fixture
+def world(connected, kafka, name):
+    with World(connected, name, lambda: kafka[0], time.sleep, None) as created:
+        yield created
+
+
+@pytest.mark.parametrize("rule", [rule for rule in RULES if rule is not raw_broker_failure])
+def test_rule(rule, world):
+    rule(world)
+
+
+@pytest.mark.usefixtures("kafka")
+def test_rule_for_a_broker_failure(tmp_path):
+    processes = []
+    with (
+        kafka_brokers(tmp_path, 1, LIGHT, processes) as address,
+        streamlog.connect(f"kafka://{address}") as cluster,
+        World(cluster, "jobs", lambda: address, time.sleep, lambda: restart_brokers(address, processes)) as world,
+    ):
+        raw_broker_failure(world)
+
+
+def test_run_with_backoff_dead_letters_and_scheduled_jobs(world):
+    jobs, seen = world.queue(20, delivery_count_limit=4, dead_letters=world.dead), []
+    jobs.schedule(world.name, b"20", delay=0, partition=0)
+    jobs.schedule(world.name, b"21", delay=3600)
+
+    def handle(job):
+        seen.append(job)
+        if job.value == 7 or (job.value == 8 and job.delivery_count < 3):
+            raise ValueError("no route")
+
+    jobs.run(handle, workers=4, backoff=0.5, stop_at_end=True)  # the first delay is held, the others are copies
+    firsts = [(number, 1) for number in range(21)]
+    assert counts(seen) == sorted([*firsts, (7, 2), (7, 3), (7, 4), (8, 2), (8, 3)])
+    assert len({(job.timestamp, job.headers) for job in seen if job.value == 7}) == 1
+    assert world.letters() == [7]
+    assert (jobs.status().waiting, jobs.status().delayed) == (0, 1)
+    other = world.cluster.share_group(f"{world.name}-other", world.name, value_deserializer="json")
+    with other.consumer(stop_at_end=True) as consumer:
+        assert counts(consumer) == firsts
+
+
+def test_workers_share_one_batch(world):
+    together, seen = threading.Barrier(4), []
+    world.queue(4).run(lambda job: (seen.append(job), together.wait(20)), workers=4, stop_at_end=True)
+    assert counts(seen) == [(number, 1) for number in range(4)]
+
+
+def test_jobs_that_wait_longer_than_their_lock_lose_no_attempt(world):
+    jobs, seen = world.queue(12, record_lock_duration_ms=SHORT_LOCK_MS), []
+    jobs.run(lambda job: (seen.append(job), world.pass_time(0.4)), stop_at_end=True)
+    assert counts(seen) == [(number, 1) for number in range(12)]
+
+
+def test_job_that_kills_its_worker_dies_alone(world, url):
+    world.queue(9, dead_letters=world.dead, record_lock_duration_ms=SHORT_LOCK_MS)
+    program = (
+        f"import os, streamlog; jobs = streamlog.connect({url!r}).share_group({world.name!r}, {world.name!r});"
+        "jobs.run(lambda job: job.value == b'4' and os._exit(9), workers=1, stop_at_end=True)"
+    )
+    codes = []
+    for _ in range(6):
+        codes.append(subprocess.run([sys.executable, "-c", program], timeout=120, check=False).returncode)
+        with WireClient(world.address()) as client:  # instead of waiting 45 s for the session to expire
+            [group] = client.call("ShareGroupDescribe", 1, group_ids=[world.name])["groups"]
+            for member in group["members"]:
+                client.call("ShareGroupHeartbeat", 1, group_id=world.name, member_id=member["member_id"], member_epoch=-1)
+    assert (codes, world.letters()) == ([9] * 5 + [0], [4])
+
+
+def test_unsupported_acknowledgements_raise_and_keep_the_job(world):
+    world.queue(1)
+    with world.consumer() as consumer:
+        [job] = consumer.poll(30)
+        with pytest.raises(errors.UnsupportedOperationError, match="record_lock_duration_ms"):
+            consumer.acknowledge(job, "renew")
+        world.cluster.topic(world.name).alter_config({"cleanup.policy": "compact"})
+        with pytest.raises(errors.UnsupportedOperationError, match="compacted"):
+            consumer.acknowledge(job, "release", delay=5)
+    assert world.rest() == [(0, 2)]
+
+
+def test_options_status_and_deletion(world):
+    cluster, name = world.cluster, world.name
+    with cluster.producer() as producer:
+        world.send(producer, [9])
+    jobs = world.queue(0, dead_letters=world.dead, auto_offset_reset="latest")
+    assert world.rest() == []
+    world.queue(3)
+    assert (jobs.config.delivery_count_limit, jobs.config.isolation_level) == (5, "read_committed")
+    with pytest.raises(errors.ConfigError, match=r"delivery_count_limit \+ 1"):
+        cluster.share_group(name, delivery_count_limit=10)
+    assert cluster.share_group(name, dead_letters=None).config.delivery_count_limit == 5
+    assert name in cluster.share_groups and name not in cluster.groups
+    assert (jobs.offsets(), jobs.status().waiting) == ({(name, 0): 0, (name, 1): 1}, 3)
+    with world.consumer() as consumer:
+        consumer.acknowledge(consumer.poll(30), "release", delay="1h")
+        assert (jobs.status().waiting, jobs.status().delayed, jobs.status().members) == (0, 3, 1)
+        with pytest.raises(errors.NonEmptyGroupError):
+            jobs.delete()
+    until(lambda: not jobs.status().members)
+    jobs.delete()
+    assert (name in cluster.share_groups, jobs.config.dead_letters, jobs.status().delayed) == (False, None, 0)
+
+
+def test_consumer_group_of_the_same_name_is_left_alone(world):
+    cluster, name = world.cluster, world.name
+    cluster.consumer_group(name, [name]).reset_offsets("earliest")
+    for call in (lambda: world.queue(0), cluster.share_group(name).delete):
+        with pytest.raises(errors.GroupIdNotFoundError, match="consumer group"):
+            call()
+    assert name in cluster.groups
+
+
+@pytest.mark.parametrize("mechanism", ["PLAIN", "OAUTHBEARER"])
+def test_queue_with_authentication(world, guarded_url, mechanism):
+    claims = json.dumps({"sub": "alice", "exp": (expiry := time.time() + 3600)}).encode()
+    token = "".join(urlsafe_b64encode(part).decode().rstrip("=") + "." for part in (b'{"alg":"none"}', claims))
+    options = {
+        "PLAIN": {"sasl_username": "alice", "sasl_password": PASSWORDS["alice"]},
+        "OAUTHBEARER": {"oauth_cb": lambda _: (token, expiry)},
+    }[mechanism]
+    with streamlog.connect(guarded_url, security_protocol="SASL_PLAINTEXT", sasl_mechanism=mechanism, **options) as world.cluster:
+        world.queue(1)
+        assert world.rest() == [(0, 1)]
