@@ -456,7 +456,10 @@ class Coordinator:
         next tick.
         """
         now_ms = turn.now_ms
-        due = [shard for shard in self._shards.values() if (shard.deadlines.next_ms or now_ms + 1) <= now_ms]
+        shards = self._shards.values()
+        due = [
+            shard for shard in shards if (due_ms := shard.deadlines.next_ms) is not None and due_ms <= now_ms
+        ]
         if not due:
             return
         late_ms = now_ms - min([shard.deadlines.next_ms or now_ms for shard in due])
