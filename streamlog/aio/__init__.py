@@ -27,6 +27,8 @@ The package contains these modules:
     consumer         the public consumer class
     consumer_calls   polls that wait in the event loop instead of in a thread
     group            consumer groups, and `run` with coroutine handlers
+    share_consumer   consumers of job queues
+    share_group      job queues, and `run` with coroutine handlers
     transactions     transactions, which begin and end in worker threads
     processing       `process` with coroutine handlers
     sql              SQL statements for `await` and `async for`
@@ -38,5 +40,18 @@ from streamlog.aio.cluster import Cluster, Partition, Topic, connect, open
 from streamlog.aio.consumer import Consumer
 from streamlog.aio.group import ConsumerGroup
 from streamlog.aio.producer import Producer
+from streamlog.aio.share_consumer import ShareConsumer
+from streamlog.aio.share_group import ShareGroup
 
-__all__ = ["Cluster", "Consumer", "ConsumerGroup", "Partition", "Producer", "Topic", "connect", "open"]
+__all__ = [
+    "Cluster",
+    "Consumer",
+    "ConsumerGroup",
+    "Partition",
+    "Producer",
+    "ShareConsumer",
+    "ShareGroup",
+    "Topic",
+    "connect",
+    "open",
+]

@@ -24,6 +24,8 @@ from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
 from streamlog.aio.processing import in_loop, in_thread
 from streamlog.aio.producer import Producer
 from streamlog.aio.schemas import SchemaRegistry
+from streamlog.aio.share_consumer import ShareConsumer
+from streamlog.aio.share_group import ShareGroup
 from streamlog.aio.sql import Statement
 from streamlog.aio.waiting import Workers
 from streamlog.backends.connecting import connect as blocking_connect
@@ -40,6 +42,7 @@ from streamlog.client.groups.consumer_group import execute_run
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
+from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
 from streamlog.client.suggestions import SuggestsNames
 from streamlog.metrics import Metrics
@@ -154,7 +157,7 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         self._blocking = blocking
         # Weak references, because the blocking cluster closes clients that the application no longer uses.
         self._producers: WeakKeyDictionary[Producer, None] = WeakKeyDictionary()
-        self._consumers: WeakKeyDictionary[Consumer, None] = WeakKeyDictionary()
+        self._consumers: WeakKeyDictionary[Consumer | ShareConsumer, None] = WeakKeyDictionary()
         self._failed_producers: set[Producer] = set()
         """Producers that are kept alive so that closing the cluster reports their failed records."""
         self._closed = False
@@ -396,6 +399,24 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
         blocking = self._blocking.consumer_group(group_id, topics, config=config, **options)
         return ConsumerGroup(self._workers, blocking, self._adopt)
 
+    def share_group(
+        self,
+        group_id: str,
+        topics: str | Iterable[str] | None = None,
+        *,
+        config: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> ShareGroup:
+        """Return a job queue. See `streamlog.Cluster.share_group` for the arguments.
+
+        Returns:
+            The share group. It is created, and its options are stored, by the first call that you await on it
+                or on one of its consumers.
+        """
+        self._blocking._check_open()
+        blocking = BlockingShareGroup(self._blocking, group_id, topics, config, options)
+        return ShareGroup(self._workers, blocking, self._consumers.setdefault)
+
     async def process(
         self,
         group: ConsumerGroup,
@@ -495,6 +516,10 @@ class Cluster(NeedsAsyncWith, SuggestsNames):
             The sorted names of all groups that have members or committed offsets.
         """
         return await self._workers.call(lambda: self._blocking.groups)
+
+    async def share_groups(self) -> list[str]:
+        """Return the sorted names of all share groups."""
+        return await self._workers.call(lambda: self._blocking.share_groups)
 
     async def metrics(self) -> Metrics:
         """Take a snapshot of all metrics.

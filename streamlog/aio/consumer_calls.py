@@ -20,8 +20,9 @@ Invariants:
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from streamlog.aio.waiting import ListenerThread, Workers, WouldBlock, listener_thread
 from streamlog.client.consuming.consumer import Consumer, engine_of
@@ -30,6 +31,7 @@ from streamlog.record import OffsetAndMetadata, Record, TopicPartition
 from streamlog.runtime.clock import monotonic_seconds
 
 ResultT = TypeVar("ResultT")
+ConsumerT = TypeVar("ConsumerT")
 Handler = Callable[[list[TopicPartition]], Any]
 
 ITERATION_RECORDS_MAX: Final = 500
@@ -39,21 +41,17 @@ ATTEMPT_SECONDS_MAX: Final = 60
 """Limit on the timeout of one attempt, since the blocking consumer warns about very long timeouts."""
 
 
-class ConsumerCalls:
-    """Runs the calls that tasks make on one consumer, one call at a time."""
+class SerialCalls(ABC, Generic[ConsumerT]):
+    """Runs the calls that tasks make on one consumer of either kind, one call at a time."""
 
-    def __init__(self, workers: Workers, make: Callable[[], Consumer]) -> None:
+    def __init__(self, workers: Workers, make: Callable[[], ConsumerT]) -> None:
         """Store `make`, which is called in a thread on first use because subscribing may create a topic."""
         self.workers = workers.of_consumer()
         self.make = make
-        self.blocking: Consumer | None = None
+        self.blocking: ConsumerT | None = None
         self.waiter = workers.waiter()
-        self.commit_waiter = workers.waiter()
         self.call_lock = asyncio.Lock()
         self.is_closed = False
-        self.next_attempt_at = 0.0
-        """The time at which iteration must make its next attempt."""
-        self._records_until_attempt = 0
         self._is_polling = False
         self._thread: ListenerThread | None = None  # set while one of this consumer's listeners is running
 
@@ -66,7 +64,7 @@ class ConsumerCalls:
 
     async def run(
         self,
-        work: Callable[[Consumer], ResultT],
+        work: Callable[[ConsumerT], ResultT],
         undo: Callable[[ResultT], None] | None = None,
         *,
         waits: bool = False,
@@ -108,10 +106,9 @@ class ConsumerCalls:
                 "this consumer is closed; create a new one with group.consumer() or cluster.consumer()"
             )
 
+    @abstractmethod
     def _wake_running_call(self) -> None:
         """Wake the running call if it is waiting for records, so that it releases the consumer."""
-        if self.blocking is not None:
-            engine_of(self.blocking).backend.wake()
 
     def _after_cancel(self, done: asyncio.Future[ResultT], undo: Callable[[ResultT], None] | None) -> None:
         if undo is None or done.cancelled() or done.exception() is not None:
@@ -127,6 +124,46 @@ class ConsumerCalls:
             self.workers.submit(lambda: undo(result)).add_done_callback(undone)
         except ClosedError:
             self.call_lock.release()
+
+    @abstractmethod
+    def _get_or_create(self) -> ConsumerT:
+        """Return the blocking consumer. This runs in a thread, before each call."""
+
+    def _begin_polling(self) -> None:
+        if self._is_polling:
+            raise IllegalStateError(
+                "another task is already polling this consumer; poll from one task at a time, or use one "
+                "consumer per task"
+            )
+        self._is_polling = True
+
+    async def close_with(self, close: Callable[[ConsumerT], None]) -> None:
+        try:
+            # A cancelled first call may still be creating the consumer.
+            if self.blocking is not None or self.call_lock.locked():
+                await self.run(close)
+        except ClosedError:
+            if not self.is_closed:
+                raise  # otherwise another task has closed it in the meantime
+        finally:
+            self.is_closed = True
+            self.waiter.set()
+            self.workers.end_consumer()
+
+
+class ConsumerCalls(SerialCalls[Consumer]):
+    """The calls of a `Consumer`."""
+
+    def __init__(self, workers: Workers, make: Callable[[], Consumer]) -> None:
+        super().__init__(workers, make)
+        self.commit_waiter = workers.waiter()
+        self.next_attempt_at = 0.0
+        """The time at which iteration must make its next attempt."""
+        self._records_until_attempt = 0
+
+    def _wake_running_call(self) -> None:
+        if self.blocking is not None:
+            engine_of(self.blocking).backend.wake()
 
     def _get_or_create(self) -> Consumer:
         blocking = self.blocking
@@ -190,12 +227,7 @@ class ConsumerCalls:
         return engine_of(blocking).next_record()
 
     def _begin_polling(self) -> None:
-        if self._is_polling:
-            raise IllegalStateError(
-                "another task is already polling this consumer; poll from one task at a time, or use one "
-                "consumer per task"
-            )
-        self._is_polling = True
+        super()._begin_polling()
         self._records_until_attempt = 0  # if this poll is cancelled, the next record requires a full attempt
 
     async def _park(self, parked: WouldBlock, left: float | None) -> None:
@@ -280,17 +312,7 @@ class ConsumerCalls:
 
     async def close(self, exit_exception: BaseException | None) -> None:
         """Close the consumer. `exit_exception` is the exception that ended the `async with` block."""
-        try:
-            # A cancelled first call may still be creating the consumer.
-            if self.blocking is not None or self.call_lock.locked():
-                await self.run(lambda blocking: engine_of(blocking).close(exit_exception=exit_exception))
-        except ClosedError:
-            if not self.is_closed:
-                raise  # otherwise another task has closed it in the meantime
-        finally:
-            self.is_closed = True
-            self.waiter.set()
-            self.workers.end_consumer()
+        await self.close_with(lambda blocking: engine_of(blocking).close(exit_exception=exit_exception))
 
 
 def _try_next_record(blocking: Consumer) -> list[Record] | WouldBlock:

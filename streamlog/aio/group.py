@@ -30,11 +30,15 @@ from streamlog.record import Record, TopicPartition
 if TYPE_CHECKING:
     from datetime import timedelta
 
+    from streamlog.aio.share_consumer import ShareConsumer
     from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
     from streamlog.client.groups.consumer_group import GroupMember
 
 POLL_SECONDS: Final = 1.0
 T = TypeVar("T")
+MemberT = TypeVar("MemberT", bound="Consumer | ShareConsumer")
+Work = Callable[[MemberT], Awaitable[BaseException | None]]
+"""A worker's loop, which returns the error that ends the run, if any."""
 
 
 class ConsumerGroup:
@@ -56,7 +60,7 @@ class ConsumerGroup:
         self._workers = workers
         self._blocking = blocking
         self._adopt = adopt
-        self._run: _Run | None = None
+        self._run: TaskRun | None = None
 
     def __repr__(self) -> str:
         return f"<aio ConsumerGroup {self._blocking.group_id!r}>"
@@ -235,7 +239,7 @@ class ConsumerGroup:
             ```
         """
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
-        run = _Run(self._blocking, handler, workers, policy)
+        run = TaskRun(self._blocking, handler, workers, policy)
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
         self._run = run
@@ -246,7 +250,10 @@ class ConsumerGroup:
                         prepare_outputs, self._blocking, None, dead_letters
                     )
                 members = run.member_options({**options, "stop_at_end": stop_at_end})
-                await run.run([self.consumer(**own) for own in members], self._workers)
+                await run.run(
+                    [self.consumer(**own) for own in members],
+                    lambda member: _Worker(run, member, self._workers).work(),
+                )
         finally:
             self._run = None
             run.log.flush()
@@ -275,17 +282,18 @@ class ConsumerGroup:
         self._blocking.stop()
 
 
-class _Run(Run):
-    """One call of `ConsumerGroup.run`, with its workers."""
+class TaskRun(Run):
+    """One call of `run` on a consumer group or a share group, whose workers are tasks."""
 
-    _members: Sequence[Consumer] = ()
+    _members: Sequence[Consumer | ShareConsumer] = ()
 
-    async def run(self, members: list[Consumer], threads: Workers) -> None:
+    async def run(self, members: list[MemberT], work: Work[MemberT]) -> None:
         self._members = members
-        tasks = [asyncio.ensure_future(self._work(member, threads)) for member in members]
+        tasks = [asyncio.ensure_future(self._work(member, work)) for member in members]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
         except asyncio.CancelledError:
+            self.is_stopping = True  # in case a handler suppresses its cancellation
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
@@ -302,10 +310,10 @@ class _Run(Run):
         for member in self._members:
             member.wakeup()
 
-    async def _work(self, member: Consumer, threads: Workers) -> None:
+    async def _work(self, member: MemberT, work: Work[MemberT]) -> None:
         try:
             async with member:
-                if (failure := await _Worker(self, member, threads).work()) is not None:
+                if (failure := await work(member)) is not None:
                     raise failure
         except BaseException:
             self.stop()

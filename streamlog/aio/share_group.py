@@ -1,0 +1,190 @@
+"""The asyncio share group. Each worker of `run` is a task that runs the loop of `client.queues.worker`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import nullcontext
+from functools import partial
+from typing import TYPE_CHECKING, Any, TypeVar, cast
+
+from streamlog.aio.group import TaskRun
+from streamlog.aio.share_consumer import ShareCalls, ShareConsumer
+from streamlog.client.groups.consumer_group import stoppable
+from streamlog.client.groups.error_policy import BACKOFF
+from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
+from streamlog.client.queues.share_group import opened, prepare_run, queue_policy
+from streamlog.client.queues.worker import LockKeeper, QueueWorker
+from streamlog.client.record_serdes import needs_record
+
+if TYPE_CHECKING:
+    from datetime import datetime, timedelta
+
+    from streamlog.aio.waiting import Workers
+    from streamlog.client.queues.job import Job, QueueStatus
+    from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
+    from streamlog.client.report import Report
+    from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+    from streamlog.record import TopicPartition
+
+T = TypeVar("T")
+
+
+class ShareGroup:
+    """The asyncio version of `streamlog.ShareGroup`, which describes the arguments and errors.
+
+    Get one with `cluster.share_group(...)`.
+    """
+
+    def __init__(
+        self, workers: Workers, blocking: BlockingGroup, adopt: Callable[[ShareConsumer], None]
+    ) -> None:
+        self._workers, self._blocking, self._adopt = workers, blocking, adopt
+        self._is_declared = False
+
+    def __repr__(self) -> str:
+        return f"<aio ShareGroup {self.group_id!r}>"
+
+    def _declared(self) -> BlockingGroup:
+        if not self._is_declared:
+            opened(self._blocking)
+            self._is_declared = True
+        return self._blocking
+
+    async def _call(self, work: Callable[[BlockingGroup], T]) -> T:
+        return await asyncio.shield(self._workers.submit(lambda: work(self._declared()), waits=True))
+
+    @property
+    def group_id(self) -> str:
+        """The name of the group."""
+        return self._blocking.group_id
+
+    async def config(self) -> ShareGroupConfig:
+        """Return the group's options, as they are stored in the cluster."""
+        return await self._call(lambda group: group.config)
+
+    async def topics(self) -> list[str]:
+        """Return the sorted topics passed to `Cluster.share_group` or, without any, all that it has read."""
+        return await self._call(lambda group: group.topics)
+
+    async def offsets(self) -> dict[TopicPartition, int]:
+        """Return the offset of each partition before which all jobs are finished."""
+        return await self._call(lambda group: group.offsets())
+
+    async def status(self) -> QueueStatus:
+        """Return the numbers of waiting, running, delayed and dead jobs, and the age of the oldest."""
+        return await self._call(lambda group: group.status())
+
+    async def delete(self) -> None:
+        """Delete the group with its progress, its options and its scheduled jobs."""
+        await self._call(lambda group: group.delete())
+
+    async def schedule(
+        self,
+        topic: str,
+        value: Any,
+        key: Any = None,
+        *,
+        delay: float | str | timedelta | None = None,
+        at: datetime | None = None,
+        headers: Any = None,
+        partition: int | None = None,
+    ) -> None:
+        """Store a job that is to be enqueued later, exactly once and never early.
+
+        If the call is cancelled, the job may still be stored.
+        """
+        await self._call(
+            lambda group: group.schedule(
+                topic, value, key, delay=delay, at=at, headers=headers, partition=partition
+            )
+        )
+
+    def consumer(self, *, config: Mapping[str, Any] | None = None, **options: Any) -> ShareConsumer:
+        """Create a consumer of the group's topics. Close it, or use it with `async with`."""
+        parsed = self._blocking._consumer_config.replaced(options, config)
+        return self._member(parsed, lambda: self._declared().consumer(config=config, **options))
+
+    def _member(self, config: ShareConsumerConfig, make: Callable[[], Any]) -> ShareConsumer:
+        consumer = ShareConsumer(self.group_id, config, ShareCalls(self._workers, make))
+        self._adopt(consumer)
+        return consumer
+
+    async def run(
+        self,
+        handler: Callable[[Job], Any],
+        *,
+        workers: int = 1,
+        on_error: str | Callable[[Job, Exception], Any] = "skip",
+        retries: int | None = None,
+        backoff: float | str | timedelta = BACKOFF,
+        dead_letters: str | None = None,
+        stop_at_end: bool = False,
+        **options: Any,
+    ) -> Report:
+        """Call `handler(job)` for every job, like `streamlog.ShareGroup.run`, with a task for each worker.
+
+        `handler` and `on_error` may be coroutine functions. Plain functions block the event loop while they
+        run. Cancellation also cancels the running handlers, whose jobs return to the group without counting
+        an attempt.
+
+        Returns:
+            The throughput and latency of the run.
+        """
+        policy = queue_policy(on_error, retries, backoff, dead_letters)
+        run = TaskRun(cast(Any, self._blocking), cast(Any, handler), workers, policy)
+        options["stop_at_end"] = stop_at_end
+        with stoppable(run):
+            make, take_turns = await self._call(
+                lambda group: (prepare_run(group, policy, options), group._groups.members_take_turns)
+            )
+            keeper, turn = LockKeeper(self._blocking._backend.runtime), asyncio.Lock() if take_turns else None
+            members = [self._member(self._blocking._consumer_config, make) for _ in range(workers)]
+            try:
+                await run.run(members, lambda member: _Worker(run, member._calls, keeper, turn).work())
+            finally:
+                run.log.flush()
+                # The cluster's own threads have ended if it was closed during the run.
+                await asyncio.shield(self._workers.loop.run_in_executor(None, keeper.stop))
+        return run.recorder.report()
+
+    def report(self) -> Report:
+        """Report the performance of the current or most recent `run` with this object."""
+        return self._blocking.report()
+
+    def stop(self) -> None:
+        """Stop the group's runs in this process, after the jobs that are being handled."""
+        self._blocking.stop()
+
+
+class _Worker(QueueWorker):
+    """A worker whose calls do not block the event loop."""
+
+    awaited = (Awaitable,)
+
+    def __init__(
+        self, run: TaskRun, calls: ShareCalls, keeper: LockKeeper, turn: asyncio.Lock | None
+    ) -> None:
+        assert calls.blocking is not None  # `async with` has created it
+        super().__init__(run, share_engine_of(calls.blocking), keeper, nullcontext())
+        self._calls, self._turn, config = calls, turn or asyncio.Lock(), calls.blocking.config
+        self._uses_registry = needs_record(config.key_deserializer) or needs_record(config.value_deserializer)
+
+    async def work(self) -> BaseException | None:
+        failure = await super().work()
+        if not self._run.is_stopping:
+            self._run.stop()  # the group has reached the end for one worker, and so for all
+        return failure
+
+    async def _call(self, function: Callable[[], T]) -> T:
+        return await self._calls.call(lambda _: function())
+
+    async def _await_jobs(self) -> None:
+        async with self._turn:
+            if not self._run.is_stopping:
+                await self._calls.wait_for(lambda _: self._fetch(WAIT_MS, 1))
+
+    async def _deserialized(self, job: Job) -> Job:
+        if self._uses_registry:
+            return await self._call(partial(self._engine.deserialized, job))
+        return self._engine.deserialized(job)
