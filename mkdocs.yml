@@ -67,6 +67,7 @@ nav:
       - Concepts and glossary: concepts.md
   - How-to guides:
       - Add a worker: how-to/add-a-worker.md
+      - Run background jobs in a queue: queues.md
       - Retry and handle dead letters: how-to/retry-and-dead-letters.md
       - Keep a read model: how-to/keep-a-read-model.md
       - Event sourcing: how-to/event-sourcing.md
@@ -117,6 +118,7 @@ nav:
           - api/topics.md
           - api/producer.md
           - api/consumer.md
+          - api/queues.md
           - api/aio.md
           - api/testing.md
           - api/streams.md

@@ -53,6 +53,8 @@ STREAMLOG_ONLY = {
     "topic": set(),
     "producer": set(),
     "consumer": {"stop_at_end"},
+    "share group": set(),
+    "share consumer": {"stop_at_end"},
 }
 """Options Kafka does not have."""
 
@@ -235,6 +237,8 @@ ADVICE = {
     ),
     "ConfigError": "The message lists the valid values and suggests a likely correction.",
     "IncompatibleSchemaError": "Change the fields that `.messages` names, or the subject's compatibility level.",
+    "InvalidRecordStateError": "The job may run again. Renew its lock, or increase `record_lock_duration_ms`.",
+    "JobFailedError": "Read the cause in the letter's headers, fix the worker and resend the letter.",
     "InvalidSchemaError": "Correct the schema, and register its references first.",
     "QueryCancelledError": "Run the statement again with a new `Cancellation` if you still need it.",
     "SchemaNotFoundError": "Check the subject, version or id with `streamlog schemas`.",

@@ -43,7 +43,7 @@ def rows(name: str) -> Iterator[list[str]]:
             yield [cell.strip() for cell in re.split(r"(?<!\\)\|", line.strip("|"))]
 
 
-@pytest.mark.parametrize("role", ["cluster", "topic", "producer", "consumer"])
+@pytest.mark.parametrize("role", reference.STREAMLOG_ONLY)
 def test_every_option_has_its_row(role: str) -> None:
     text = (DOCS / "options.md").read_text()
     part = text[text.index(f"<!-- generated: {role} -->") : text.index(f"<!-- end: {role} -->")]
@@ -65,7 +65,7 @@ def test_asyncio_table_lists_the_awaited_members() -> None:
     awaited = {name for name, form in forms.items() if "`await" in form} - {"Cluster.sql"}
     coroutines = {
         f"{owner}.{member}"
-        for owner in ("Cluster", "Topic", "Partition", "Producer", "Consumer", "ConsumerGroup")
+        for owner in streamlog.aio.__all__
         for member, value in vars(getattr(streamlog.aio, owner)).items()
         if inspect.iscoroutinefunction(value) and not member.startswith("_")
     }
