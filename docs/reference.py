@@ -97,10 +97,11 @@ def options_table(role: str) -> Iterator[str]:
         marks = ("°" if option.name in STREAMLOG_ONLY[role] else "") + ("†" if option.name in unused else "")
         marks += "‡" if role == "cluster" and option.name in DYNAMIC_OPTIONS else ""
         default = f"`{format_default(option.default)}`"
-        if option.name in KAFKA_DEFAULTS:
+        if option.name in KAFKA_DEFAULTS or option.dotted == "share.heartbeat.interval.ms":
             default = f"**{default}**"
         dotted = "" if option.name in STREAMLOG_ONLY[role] else f"`{option.dotted}`"
-        yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(option.allowed))} | {cell(option.doc)} |"
+        allowed = option.allowed.replace('"none", ', "") if role == "share group" else option.allowed
+        yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(allowed))} | {cell(option.doc)} |"
 
 
 ABBREVIATIONS = {
