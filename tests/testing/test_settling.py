@@ -224,13 +224,13 @@ def test_timeout_names_each_unsupported_request_once(cluster: Cluster) -> None:
         WireGroup(client).join("a")
         client.call("JoinGroup", 5, group_id="billing")
         for _ in range(2):
-            client.call("ShareGroupHeartbeat", 1, group_id="jobs", member_id="m")
+            client.call("UnregisterBroker", 0, broker_id=0)
         client.send("GetTelemetrySubscriptions", 0)
         assert client.is_closed()
         with pytest.raises(NotSettledError) as caught:
             settle(cluster, timeout=0, groups="jobs")
     lines = str(caught.value).splitlines()[2:]
-    requests = ["JoinGroup version 5", "ShareGroupHeartbeat version 1", "GetTelemetrySubscriptions version 0"]
+    requests = ["JoinGroup version 5", "UnregisterBroker version 0", "GetTelemetrySubscriptions version 0"]
     for request, line in zip(requests, lines, strict=True):
         assert f"unsupported request from 127.0.0.1 ('test'): {request}" in line
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
+from streamlog.client.cluster.share_groups import SHARE_GROUP
+
 if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.client.admin import Admin
-    from streamlog.client.cluster.cluster import Cluster
 
 
 class Listener(Protocol):
@@ -76,9 +77,9 @@ class ListenerMixin:
         return listener
 
     def _write_dead_letters(self, group_id: str) -> None:
-        from streamlog.client.queues.share_group import write_dead_letters
+        from importlib import import_module
 
-        write_dead_letters(cast("Cluster", self), group_id)
+        import_module(SHARE_GROUP).write_dead_letters(self, group_id)
 
     @property
     def client_quotas(self) -> dict[tuple[str | None, str | None], dict[str, float]]:

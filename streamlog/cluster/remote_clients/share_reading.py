@@ -7,6 +7,7 @@ The progress may be out of date. That only changes the size of a delivery, becau
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Iterator
 from itertools import islice
 from operator import attrgetter
@@ -209,7 +210,10 @@ def _pieces(
     snapshot: Snapshot, partition: Partition, offset: int, end: int, isolation_level: str
 ) -> Iterator[tuple[int, memoryview | None]]:
     """Split a range by batch. Yield the end of each piece, and its stored batch or None if nothing is visible."""
-    hides_aborted = isolation_level != READ_UNCOMMITTED and partition.producers is not None
+    bounds: dict[int, list[int]] = {}  # for each producer, the alternating starts and ends of aborted ranges
+    if isolation_level != READ_UNCOMMITTED and partition.producers is not None:
+        for producer_id, first, marker in aborted_of(partition, snapshot, offset, end):
+            bounds.setdefault(producer_id, []).extend((first, marker))
     for last_offset, value in iterate_values(snapshot, partition.log_id, offset):
         try:
             header = parse_header(value, BATCH_START)
@@ -220,10 +224,8 @@ def _pieces(
                 break
             if header.base_offset > offset:
                 yield header.base_offset, None
-            is_hidden = header.is_control or not header.record_count
-            if hides_aborted and header.is_transactional and not is_hidden:
-                aborted = aborted_of(partition, snapshot, last_offset, last_offset + 1)
-                is_hidden = any(transaction.producer_id == header.producer_id for transaction in aborted)
+            is_aborted = bisect_right(bounds.get(header.producer_id, ()), last_offset) % 2 == 1
+            is_hidden = is_aborted or header.is_control or not header.record_count
         offset = min(last_offset + 1, end)
         yield offset, None if is_hidden else value
         if offset == end:

@@ -1,4 +1,4 @@
-"""Clients that assume a recent broker: fixed API versions and unsupported group protocols."""
+"""Clients that assume a recent broker and use fixed API versions."""
 
 from __future__ import annotations
 
@@ -38,27 +38,3 @@ def test_client_with_a_fixed_api_version_consumes_in_a_group(address: str, versi
         assert next(consumer).value == b"1"
     finally:
         consumer.close(autocommit=False)
-
-
-def first_error(consumer: Any) -> Any:
-    """Subscribe and return the first error that the consumer reports."""
-    import confluent_kafka
-
-    consumer.subscribe(["orders"])
-    end = time.monotonic() + 30
-    while time.monotonic() < end:
-        try:
-            found = consumer.poll(1)
-        except confluent_kafka.KafkaException as error:
-            return error.args[0]
-        if found:
-            return found.error()
-    return None
-
-
-def test_librdkafka_reports_that_share_groups_are_unsupported(address: str) -> None:
-    confluent_kafka = pytest.importorskip("confluent_kafka")
-    if not hasattr(confluent_kafka, "ShareConsumer"):
-        pytest.skip("confluent-kafka has no consumers that share")
-    error = first_error(confluent_kafka.ShareConsumer({"bootstrap.servers": address, "group.id": "billing"}))
-    assert "version not supported" in error.str()

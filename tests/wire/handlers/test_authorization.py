@@ -15,6 +15,7 @@ from streamlog.wire.handlers.requests import SERVED
 from streamlog.wire.protocol.codec import APIS, Message
 from tests.wire.consumer_group import WireGroup
 from tests.wire.handlers.test_authentication import authenticate
+from tests.wire.share_member import Member, configure, offsets
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch, fetch_fields, produce, produce_fields
 
 READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = 3, 4, 5, 6, 7, 8
@@ -132,6 +133,10 @@ REFUSED: dict[str, tuple[dict[str, Any], int]] = {
     "DescribeTransactions": ({"transactional_ids": ["t"]}, 53),
     "DescribeTopicPartitions": ({"topics": [{"name": "orders"}]}, 29),
     "ConsumerGroupHeartbeat": ({"group_id": "g"}, 30),
+    "ShareFetch": ({"group_id": "g"}, 30),
+    "ShareAcknowledge": ({"group_id": None}, 30),
+    "ShareGroupDescribe": ({"group_ids": ["g"]}, 30),
+    "DescribeShareGroupOffsets": ({"groups": [{"group_id": "g", "topics": None}]}, 30),
     "ShareGroupHeartbeat": ({"group_id": "g"}, 30),
     "AlterReplicaLogDirs": (
         {"dirs": [{"path": "/", "topics": [{"name": "orders", "partitions": [0]}]}]},
@@ -365,3 +370,35 @@ def test_settle_awaits_only_the_matching_topics_that_the_user_may_describe(
     with pytest.raises(NotSettledError, match="sales-1: unassigned") as raised:
         settle(cluster, 0)
     assert "salaries" not in str(raised.value)
+
+
+def test_share_session_needs_read_on_its_topics_in_every_request(
+    cluster: streamlog.Cluster, alice: WireClient, admin: WireClient
+) -> None:
+    produce(admin, "orders", batch(b"x"))
+    allow(cluster, GROUP, "jobs", READ)
+    Member(admin, "other").fetch()
+    joining = {"group_id": "jobs", "member_id": "a", "subscribed_topic_names": ["orders"]}
+    assert codes(alice.call("ShareGroupHeartbeat", 1, **joining)) == {29}
+    assert codes(alice.call("ShareGroupDescribe", 1, group_ids=["jobs"])) == {29}
+    assert offsets(alice) == []
+    allow(cluster, TOPIC, "orders", READ)
+    member = Member(alice)
+    produce(admin, "orders", batch(b"y"))
+    assert member.fetch() == {0: [(1, 1, 1)]}
+    create_acls(cluster._backend, [Acl(TOPIC, "orders", 3, "User:alice", "*", READ, 2)])
+    produce(admin, "orders", batch(b"z"))
+    assert member.fetch() == {0: 29, 1: 29}
+    assert member.acknowledge(0, 1, 1, [1]) == 29
+
+
+def test_group_options_need_a_group_acl_and_write_on_the_dead_letter_topic(
+    cluster: streamlog.Cluster, alice: WireClient
+) -> None:
+    assert configure(alice, "share.delivery.count.limit", "3") == 30
+    allow(cluster, GROUP, "jobs", 11)
+    assert configure(alice, "share.delivery.count.limit", "3") == 0
+    for name in ("errors.deadletterqueue.topic.name", "dead_letters"):
+        assert configure(alice, name, "dead") == 29
+    allow(cluster, TOPIC, "dead", WRITE)
+    assert configure(alice, "errors.deadletterqueue.topic.name", "dead") == 0
