@@ -52,10 +52,14 @@ class Member:
 def configure(client: WireClient, name: str, value: str | None, **fields: Any) -> int:
     entry = {"name": name, "value": value, "config_operation": int(value is None)}
     resource = {"resource_type": 32, "resource_name": "jobs", "configs": [entry]}
-    return client.call("IncrementalAlterConfigs", 1, resources=[resource], **fields)["responses"][0]["error_code"]
+    return client.call("IncrementalAlterConfigs", 1, resources=[resource], **fields)["responses"][0][
+        "error_code"
+    ]
 
 
 def offsets(client: WireClient) -> list[tuple[int, int]]:
     """Return the start offset and the lag of each partition."""
-    [group] = client.call("DescribeShareGroupOffsets", 1, groups=[{"group_id": "jobs", "topics": None}])["groups"]
+    [group] = client.call("DescribeShareGroupOffsets", 1, groups=[{"group_id": "jobs", "topics": None}])[
+        "groups"
+    ]
     return [(part["start_offset"], part["lag"]) for topic in group["topics"] for part in topic["partitions"]]

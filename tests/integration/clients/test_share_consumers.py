@@ -37,7 +37,9 @@ def send(cluster: streamlog.Cluster, numbers: range) -> None:
 def test_java_consumer_and_tool(cluster: streamlog.Cluster, mode: str) -> None:
     java = ["java", "-XX:TieredStopAtLevel=1", "-cp", class_path("java"), "ShareJobs"]
     send(cluster, range(10))
-    output = subprocess.check_output([*java, cluster.listen().bootstrap_servers, mode], text=True, timeout=120)
+    output = subprocess.check_output(
+        [*java, cluster.listen().bootstrap_servers, mode], text=True, timeout=120
+    )
     jobs = [f"{number} 1" for number in range(10)] + ["3 2", "5 1"]
     assert sorted(re.findall("job (.*)", output)) == sorted(jobs)
     for line in ("^jobs$", "jobs +orders +0 +4 +0", "mailer .*orders:0,1,2", "Stable +1"):

@@ -48,7 +48,7 @@ def test_all_operations_are_authorized_without_users(client: WireClient) -> None
         {3, 4, 5, 6, 7, 8, 10, 11},
         cluster,
         cluster,
-        {3, 6, 8},
+        {3, 6, 8, 10, 11},
     ]
     assert reported_operations(client) == [None] * 4
 

@@ -1,12 +1,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 
 import pytest
 
 import streamlog
 from streamlog import Cluster
+from streamlog.cluster.remote_clients import share_reading
 from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RENEW
+from streamlog.errors import ShareSessionNotFoundError
+from streamlog.format.batch import Batch, parse_batch
+from streamlog.testing import Faults
 from streamlog.wire.handlers import share_fetching, share_sessions
 from tests.waiting import until
 from tests.wire.share_member import Member, configure, offsets
@@ -38,7 +43,9 @@ def park(cluster: Cluster, member: Member) -> None:
     until(lambda: cluster._backend.waiting_fetches)
 
 
-def test_batches_are_whole_unless_limited_and_partitions_take_turns(client: WireClient, member: Member) -> None:
+def test_batches_are_whole_unless_limited_and_partitions_take_turns(
+    client: WireClient, member: Member
+) -> None:
     for partition in (0, 1) * 3:
         produce(client, "orders", THREE, partition)
     assert member.fetch(max_records=4) == {0: [(0, 5, 1)]}
@@ -99,7 +106,9 @@ def test_parked_fetch_gets_new_records_and_those_of_a_lost_connection(
 
 
 @pytest.mark.parametrize("delay", [0, 0.05])
-def test_parked_fetch_gets_a_job_that_was_released_in_process(cluster: Cluster, member: Member, delay: float) -> None:
+def test_parked_fetch_gets_a_job_that_was_released_in_process(
+    cluster: Cluster, member: Member, delay: float
+) -> None:
     produce(member.client, "orders", batch(b"0"))
     with cluster.share_group("jobs", ["orders"]).consumer(acknowledgement_mode="explicit") as consumer:
         [job] = consumer.poll(timeout=25)
@@ -111,7 +120,7 @@ def test_parked_fetch_gets_a_job_that_was_released_in_process(cluster: Cluster, 
 
 def test_closing_a_session_releases_only_the_records_of_its_broker() -> None:
     with streamlog.open(":memory:", brokers=2) as cluster, cluster.listen() as listener:
-        cluster.create_topic("orders", partitions=2, replication_factor=1)
+        cluster.create_topic("orders", partitions=2, replication_factor=2)
         first, second = (listener.endpoints[cluster.topic("orders")[n].leader].address for n in (0, 1))
         with WireClient(first) as one, WireClient(second) as two:
             sessions = Member(one), Member(two)
@@ -123,20 +132,53 @@ def test_closing_a_session_releases_only_the_records_of_its_broker() -> None:
             assert sessions[1].acknowledge(1, 0, 2, [ACCEPT]) == 0
 
 
-@pytest.mark.parametrize(("level", "visible"), [("read_committed", [2, 6]), ("read_uncommitted", [0, 2, 4, 6])])
+@pytest.mark.parametrize(
+    ("level", "visible"), [("read_committed", [2, 6]), ("read_uncommitted", [0, 2, 4, 6])]
+)
 def test_markers_and_aborted_records_are_finished_unseen(
     cluster: Cluster, member: Member, level: str, visible: list[int]
 ) -> None:
     configure(member.client, "share.isolation.level", level)
     with cluster.producer(transactional_id="t") as producer:
-        producer.init_transactions()
-        for end in (producer.abort_transaction, producer.commit_transaction) * 2:
-            producer.begin_transaction()
-            producer.send("orders", b"x", partition=0)
-            producer.flush()
-            end()
+        for aborts in (True, False) * 2:
+            with suppress(KeyError), producer.transaction():
+                producer.send("orders", b"x", partition=0)
+                producer.flush()
+                if aborts:
+                    raise KeyError
     assert member.fetch() == {0: [(offset, offset, 1) for offset in visible]}
     assert offsets(member.client) == [(visible[0], len(visible)), (0, 0)]
+
+
+def test_compacted_and_deleted_offsets_are_finished_unseen(cluster: Cluster, member: Member) -> None:
+    for keys in ([b"a", b"b", b"c"], [b"d"] * 3, [b"b", b"d", b"e"]):
+        produce(member.client, "orders", batch(b"0", b"1", b"2", keys=[*keys]))
+    member.fetch()
+    member.acknowledge(0, 0, 8, [RELEASE])
+    cluster._backend.alter_topic("orders", {"cleanup.policy": "compact,delete", "retention.ms": "-1"})
+    cluster._admin.compact("orders")
+    cluster.topic("orders")[0].delete_records(1)
+    assert member.fetch() == {0: [(2, 2, 2), (6, 8, 2)]}
+    assert offsets(member.client) == [(2, 4), (0, 0)]
+
+
+def test_corrupt_batch_is_reported_and_uses_up_its_attempts(
+    member: Member, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def parse(value: memoryview, position: int) -> Batch:
+        return parse_batch(bytes(value).replace(b"good", b"flip"), position=position)
+
+    monkeypatch.setattr(share_reading, "parse_batch", parse)
+    for value in (b"first", b"good", b"last"):
+        produce(member.client, "orders", batch(value))
+    results = [member.fetch(max_wait_ms=FOREVER)[0] for _ in range(7)]
+    assert results == [[(0, 0, 1)], *[2] * 5, [(2, 2, 1)]]
+
+
+def test_injected_fault_applies_to_the_topics_of_a_session(cluster: Cluster, member: Member) -> None:
+    member.fetch()
+    Faults(cluster).fail_next("ShareFetch", ShareSessionNotFoundError, topic="orders")
+    assert member.fetch() == 122
 
 
 def test_latest_skips_the_records_before_the_first_fetch(client: WireClient, member: Member) -> None:
@@ -155,5 +197,5 @@ def test_listener_writes_dead_letters_after_rejection_and_expiry(cluster: Cluste
     produce(member.client, "orders", batch(b"expired"), 1)
     member.fetch()
     until(lambda: offsets(member.client) == [(1, 0), (1, 0)])
-    with cluster.consumer("dead", stop_at_end=True) as letters:
+    with cluster.consumer_group("reader", ["dead"]).consumer(stop_at_end=True) as letters:
         assert sorted(letter.value for letter in letters) == [b"expired", b"rejected"]

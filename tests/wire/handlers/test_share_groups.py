@@ -31,7 +31,11 @@ def test_group_is_listed_described_and_deleted(client: WireClient) -> None:
     assert offsets(client) == [(1, 2), (0, 1)]
     assert (listed("Share"), listed("consumer"), listed()) == (["jobs"], ["billing"], ["billing", "jobs"])
     group, other = client.call("ShareGroupDescribe", 1, group_ids=["jobs", "billing"])["groups"]
-    assert (group["group_state"], group["members"][0]["member_id"], other["error_code"]) == ("Stable", "a", 69)
+    assert (group["group_state"], group["members"][0]["member_id"], other["error_code"]) == (
+        "Stable",
+        "a",
+        69,
+    )
     assert deleted(client) == 68
     member.heartbeat(-1)
     assert (deleted(client), deleted(client), listed("share")) == (0, 69, [])
