@@ -15,7 +15,17 @@ from typing import Any
 
 from benchmarks.harness import BenchResult, Goal
 
-_DISTRIBUTIONS = ("lmdb", "msgspec", "zstandard", "google-crc32c", "confluent-kafka", "redis", "hiredis")
+_DISTRIBUTIONS = (
+    "lmdb",
+    "msgspec",
+    "zstandard",
+    "google-crc32c",
+    "confluent-kafka",
+    "redis",
+    "hiredis",
+    "huey",
+    "litequeue",
+)
 
 
 def machine(scratch: Path, has_c_extension: bool) -> dict[str, Any]:
