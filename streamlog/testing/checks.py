@@ -43,6 +43,7 @@ from streamlog.testing.checkers import (
     OneLeaderPerEpoch,
     ReplicaChange,
 )
+from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
 from streamlog.testing.transaction_checkers import (
     CommitsMonotonic,
     ExactlyOnce,
@@ -79,6 +80,8 @@ CHECKERS: Final = (
     OneOwner,
     CommitsMonotonic,
     MarkersFollowDecisions,
+    JobsFinishOnce,
+    ScheduledOnce,
 )
 
 

@@ -30,6 +30,7 @@ from streamlog.storage import log
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.hunt import suppress_fault_logs
 from streamlog.testing.fuzz.workload import run
+from tests.sim.queue_mutations import QUEUE_MUTATIONS
 from tests.sim.transaction_mutations import TRANSACTION_MUTATIONS
 
 SEEDS_MAX = 200
@@ -197,6 +198,7 @@ MUTATIONS: tuple[Callable[[], list[Patch]], ...] = (
     forget_producers_at_failover,
     reuse_sequences_without_a_new_epoch,
     *TRANSACTION_MUTATIONS,
+    *QUEUE_MUTATIONS,
 )
 
 

@@ -24,7 +24,9 @@ OTHER_CLIENTS = frozenset(
 
 
 def run_group_only(seed: int) -> Outcome:
-    return run(seed, replace(draw(seed), consumer_protocol=True, partitions=4), OTHER_CLIENTS)
+    return run(
+        seed, replace(draw(seed), consumer_protocol=True, job_queue=False, partitions=4), OTHER_CLIENTS
+    )
 
 
 @pytest.mark.parametrize("seed", [2, *[pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 52)]])

@@ -224,7 +224,5 @@ def test_unconverged_cluster_is_reported_until_it_recovers(opened: Opened) -> No
 
 def test_every_checker_is_tested_here() -> None:
     here = Path(__file__)
-    source = here.read_text(encoding="utf-8") + here.with_name("test_transaction_checkers.py").read_text(
-        encoding="utf-8"
-    )
+    source = "".join(path.read_text(encoding="utf-8") for path in here.parent.glob("test_*checkers.py"))
     assert not [kind.__name__ for kind in CHECKERS if source.count(kind.__name__) < 1]

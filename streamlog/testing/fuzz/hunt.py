@@ -31,6 +31,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.testing.fuzz.faults import KINDS
+from streamlog.testing.fuzz.job_queue import EVENTS
 from streamlog.testing.fuzz.shrinking import kind_of, shrink
 from streamlog.testing.fuzz.workload import Outcome, run
 
@@ -50,6 +51,7 @@ EXPECTED: Final = (
     "consumer protocol reassignments",
     "workers that died",
     "workers that left early",
+    *EVENTS,
     *KINDS,
 )
 SEEDS_PER_CHUNK: Final = 5

@@ -32,6 +32,8 @@ class Options(msgspec.Struct, frozen=True):
     """The number of batches that a log deletion removes at a time, and the pause in between, in ms."""
     consumer_protocol: bool = False
     """Whether the run includes a group with the consumer protocol (KIP-848)."""
+    job_queue: bool = False
+    """Whether the run includes a share group (KIP-932)."""
 
 
 def draw(seed: int) -> Options:
@@ -70,6 +72,7 @@ def draw(seed: int) -> Options:
         rng.random() < 0.5 and brokers > 1,
         rng.choice(((1024, 1), (3, 50), (20, 1_000))),
         rng.random() < 0.4,
+        seed % 3 == 1,
     )
 
 

@@ -1,6 +1,6 @@
 """A random workload for a simulated cluster: clients, an administrator and faults, all from one seed.
 
-    seed --> options --> cluster, producers, group members, a reader, an administrator
+    seed --> options --> cluster, producers, group members, a reader, a job queue, an administrator
          --> at least 60 virtual seconds with faults --> all faults end
          --> check: replicas converged, acknowledged records read in order, groups at lag 0
 
@@ -25,6 +25,7 @@ from streamlog.testing.checkers import ImageInvariants
 from streamlog.testing.checks import Checks
 from streamlog.testing.fuzz.consumer_group import SimulatedMember
 from streamlog.testing.fuzz.faults import Adversary
+from streamlog.testing.fuzz.job_queue import JobQueue
 from streamlog.testing.fuzz.options import Options, deleting, draw
 from streamlog.testing.fuzz.pipeline import Pipeline
 from streamlog.testing.simulation import Simulation
@@ -77,6 +78,7 @@ class Workload:
         self.seen: dict[tuple[str, int], set[int]] = defaultdict(set)
         self.cluster: Any = None
         self._members: list[SimulatedMember] = []
+        self._queue: JobQueue | None = None
         self._deleters: list[Any] = []
         self.last_events: list[str] = []
         self.parts: list[str] = []
@@ -156,6 +158,10 @@ class Workload:
             tasks.append(self._spawn("heartbeats", number, partial(self._heartbeat, instance_id=instance_id)))
         tasks.append(self._spawn("reader", 0, self._read))
         tasks += self.pipeline.spawn()
+        if options.job_queue:
+            self._queue = JobQueue(self, topic_config)
+            writers += self._queue.spawn_writers()
+            tasks += self._queue.spawn_workers()
         administrator = self._spawn("administrator", 0, self._administer)
         while (
             simulation.now_ms < SECONDS_MIN * 1_000
@@ -392,6 +398,7 @@ class Workload:
                     lag = {str(tp): count for tp, count in group.lag().items() if count and is_read}
                     problems = [f"the group lags: {lag}"] if lag else []
                     problems += [pipeline_lag] if (pipeline_lag := self.pipeline.lag()) else []
+                    problems += [jobs] if self._queue and (jobs := self._queue.lag()) else []
                 except StreamlogError as error:
                     problems = [f"cannot read the group's lag: {error!r}"]
             owned = sorted(partition.number for member in self._members for partition in member.owned)
@@ -409,6 +416,8 @@ class Workload:
     def _verify(self) -> None:
         """Check that each acknowledged record is at its offset, was read by the group and was copied once."""
         self.pipeline.verify()
+        if self._queue is not None:
+            self._queue.verify()
         for (topic, number), acked in sorted(self.acked.items()):
             partition = self.cluster.topic(topic)[number]
             start = partition.log_start_offset
