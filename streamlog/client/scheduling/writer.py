@@ -42,9 +42,12 @@ def checked_due_us(now_us: int, delay: object, at: object) -> int:
         allowed = "a datetime"
     else:
         seconds = duration_ms(delay, "delay") / 1000 if isinstance(delay, (str, timedelta)) else delay
-        if isinstance(seconds, (int, float)) and not isinstance(seconds, bool):
-            if 0 <= seconds * 1_000_000 < DUE_US_MAX:
-                return now_us + round(seconds * 1_000_000)
+        if (
+            isinstance(seconds, (int, float))
+            and not isinstance(seconds, bool)
+            and 0 <= seconds * 1_000_000 < DUE_US_MAX
+        ):
+            return now_us + round(seconds * 1_000_000)
         allowed = 'a finite number of seconds >= 0, a timedelta or a string such as "1h"'
     option, value = ("delay", delay) if at is None else ("at", at)
     raise ConfigError(
@@ -101,7 +104,8 @@ class Writer:
         producer, value = self._producer(_WRITING), msgspec.msgpack.encode(job)
         size_bytes = len(value) + ENVELOPE_BYTES
         if size_bytes > producer_backend_of(producer).buffer_of(self._name).message_bytes_max:
-            self._cluster.topic(self._name).alter_config({MESSAGE_BYTES: 2 * size_bytes})
+            topic = self._cluster.topic(self._name)
+            topic.alter_config({MESSAGE_BYTES: max(2 * size_bytes, int(topic.config[MESSAGE_BYTES]))})
         producer.send(self._name, value, new_key(self._backend.runtime, due_us), partition=0).result()
 
     def _producer(self, options: dict[str, Any]) -> Producer:
