@@ -120,8 +120,6 @@ class ShareConsumer:
         engine = self._engine
         self._finish_delivered()
         self._current = None
-        if engine.is_overdue:
-            engine.return_fetched()
         while (job := self._next(may_raise=True)) is None:
             if not engine.fetch(WAIT_MS, engine.paced_size()) or (self.at_end and not engine.fetched):
                 return None
@@ -180,6 +178,8 @@ class ShareConsumer:
         delivered, self._delivered = self._delivered, {}
         for job in delivered.values():
             self._engine.finish(job, ACCEPT)
+        if self._engine.is_overdue:  # other consumers may be idle, and the locks may even have expired
+            self._engine.return_fetched()
 
     def acknowledge(
         self,

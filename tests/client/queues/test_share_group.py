@@ -196,3 +196,15 @@ def test_restart_of_the_only_broker_repeats_no_job(tmp_path):
                 cluster.brokers[0].stop()
                 cluster.brokers[0].start()
     assert counts(seen) == [(number, 1) for number in range(16)]
+
+
+def test_jobs_behind_an_unreadable_one_are_not_returned_after_their_locks_expire(cluster, clock):
+    with cluster.producer() as producer:
+        producer.send("jobs", b"text", partition=0)
+    send(cluster, range(4))
+    with queue(cluster).consumer() as paused:
+        with pytest.raises(errors.DeserializationError):
+            paused.poll()
+        clock.advance(31)
+        assert cluster.share_group("workers", "jobs").run(id, stop_at_end=True).records == 5
+        assert paused.poll(0) == []
