@@ -53,6 +53,8 @@ STREAMLOG_ONLY = {
     "topic": set(),
     "producer": set(),
     "consumer": {"stop_at_end"},
+    "share group": set(),
+    "share consumer": {"stop_at_end"},
 }
 """Options Kafka does not have."""
 
@@ -95,10 +97,11 @@ def options_table(role: str) -> Iterator[str]:
         marks = ("°" if option.name in STREAMLOG_ONLY[role] else "") + ("†" if option.name in unused else "")
         marks += "‡" if role == "cluster" and option.name in DYNAMIC_OPTIONS else ""
         default = f"`{format_default(option.default)}`"
-        if option.name in KAFKA_DEFAULTS:
+        if option.name in KAFKA_DEFAULTS or option.dotted == "share.heartbeat.interval.ms":
             default = f"**{default}**"
         dotted = "" if option.name in STREAMLOG_ONLY[role] else f"`{option.dotted}`"
-        yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(option.allowed))} | {cell(option.doc)} |"
+        allowed = option.allowed.replace('"none", ', "") if role == "share group" else option.allowed
+        yield f"| `{option.name}`{marks} | {dotted} | {default} | {cell(brief(allowed))} | {cell(option.doc)} |"
 
 
 ABBREVIATIONS = {
@@ -235,6 +238,8 @@ ADVICE = {
     ),
     "ConfigError": "The message lists the valid values and suggests a likely correction.",
     "IncompatibleSchemaError": "Change the fields that `.messages` names, or the subject's compatibility level.",
+    "InvalidRecordStateError": "The job may run again. Renew its lock, or increase `record_lock_duration_ms`.",
+    "JobFailedError": "Read the cause in the letter's headers, fix the worker and resend the letter.",
     "InvalidSchemaError": "Correct the schema, and register its references first.",
     "QueryCancelledError": "Run the statement again with a new `Cancellation` if you still need it.",
     "SchemaNotFoundError": "Check the subject, version or id with `streamlog schemas`.",
