@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 import pytest
@@ -19,8 +19,9 @@ import pytest
 from streamlog.backends.connecting import connect
 from streamlog.client.cluster.internals import backend_of
 from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
-from streamlog.errors import IllegalStateError, StreamlogError, StreamlogTimeoutError
+from streamlog.errors import GroupIdNotFoundError, IllegalStateError, StreamlogError, StreamlogTimeoutError, UnsupportedOperationError
 from streamlog.errors.wording import plural
+from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock
 
 if TYPE_CHECKING:
@@ -50,7 +51,7 @@ def real_cluster(servers: str, options: dict[str, Any]) -> Iterator[Cluster]:
     require more brokers than the cluster has.
     """
     with connect(f"kafka://{servers}") as cluster:
-        existing = [*cluster.topics, *cluster.groups]
+        existing = [*cluster.topics, *cluster.groups, *_share_groups(cluster)]
         if existing:
             raise IllegalStateError(
                 f"the Kafka cluster at {servers} is not empty ({', '.join(existing[:5])}), and the tests would delete "
@@ -62,9 +63,12 @@ def real_cluster(servers: str, options: dict[str, Any]) -> Iterator[Cluster]:
         try:
             yield cluster
         finally:
-            for consumer in list(cluster._consumers):
-                consumer.close()
-            _delete_all(cluster)
+            queues = _share_groups(cluster)  # only this connection lists those that never had a member
+            with connect(f"kafka://{servers}") as other:
+                call_all([cluster.close, lambda: _delete_all(other)])
+                for name in queues:
+                    with suppress(GroupIdNotFoundError):
+                        other.share_group(name).delete()
 
 
 def _topics(cluster: Cluster) -> list[str]:
@@ -75,14 +79,22 @@ def _topics(cluster: Cluster) -> list[str]:
     ]
 
 
+def _share_groups(cluster: Cluster) -> list[str]:
+    try:
+        return cluster.share_groups
+    except UnsupportedOperationError:  # the brokers are too old
+        return []
+
+
 def _delete_all(cluster: Cluster) -> None:
     """Delete all topics and groups and wait for completion, since the next test may reuse their names."""
     runtime = backend_of(cluster).runtime
     deadline_ms = runtime.clock.monotonic_ms() + DELETE_TIMEOUT_MS
-    while left := [*_topics(cluster), *cluster.groups]:
+    while left := [*_topics(cluster), *cluster.groups, *_share_groups(cluster)]:
         if runtime.clock.monotonic_ms() > deadline_ms:
             raise StreamlogTimeoutError(f"Kafka did not delete {left} within {DELETE_TIMEOUT_MS} ms")
         for delete, names in (
+            (lambda name: cluster.share_group(name).delete(), _share_groups(cluster)),
             (cluster.delete_topic, _topics(cluster)),
             (lambda name: cluster.consumer_group(name).delete(), cluster.groups),
         ):

@@ -20,8 +20,8 @@ def test_rule(rule, tmp_path, caplog):
     with streamlog.open(tmp_path, sync="off", runtime=clock.runtime()) as cluster:
 
         def restart():
-            cluster.brokers[1].crash()
-            cluster.brokers[1].start()
+            cluster.brokers[0].crash()
+            cluster.brokers[0].start()
 
         address = cache(lambda: cluster.listen().bootstrap_servers)
         with World(cluster, "jobs", address, clock.advance, restart) as world:

@@ -46,10 +46,13 @@ class KafkaShareGroups:
         self._progress = partial(ShareProgress, cluster, connection)
         self._lock = connection.runtime.lock()
         self._pools: dict[object, SharePool] = {}
+        self._declared: set[str] = set()
+        """Kafka does not list a group until its first member joins."""
 
     def names(self) -> list[str]:
         responses = DirectRequests(self._connection).ask_brokers("ListGroups", 5, types_filter=["share"])
-        return sorted({group["group_id"] for response in responses for group in response["groups"]})
+        listed = {group["group_id"] for response in responses for group in response["groups"]}
+        return sorted([*listed, *filter(self._own_options, self._declared - listed)])
 
     def _options(self, group_id: str) -> dict[str, Any]:
         if not hasattr(confluent_kafka, "ShareConsumer"):
@@ -58,6 +61,9 @@ class KafkaShareGroups:
                 "run pip install 'confluent-kafka>=2.16'"
             )
         return self._connection.configs("GROUP", group_id)
+
+    def _own_options(self, group_id: str) -> dict[str, str]:
+        return {name: one.value for name, one in self._options(group_id).items() if one.source == GROUP_SOURCE}
 
     def config(self, group_id: str) -> ShareGroupConfig:
         options = self._options(group_id)
@@ -77,7 +83,8 @@ class KafkaShareGroups:
                 f"{group_id!r} is a consumer group, and on Kafka a share group needs another name", group_id=group_id
             )
         before = self.config(group_id)
-        own = {name: one.value for name, one in self._options(group_id).items() if one.source == GROUP_SOURCE}
+        own = self._own_options(group_id)
+        self._declared.add(group_id)
         wanted = {**own, **changes}
         wanted |= {name: value for name, value in defaults.items() if wanted.get(name) is None}
         if LIMIT in changes or DEAD_LETTERS in changes:
@@ -112,11 +119,11 @@ class KafkaShareGroups:
         )
 
     def delete(self, group_id: str) -> None:
-        own = [name for name, entry in self._options(group_id).items() if entry.source == GROUP_SOURCE]
+        own = self._own_options(group_id)
         if group_id in self._connection.coordinator.names():
             raise GroupIdNotFoundError(f"{group_id!r} is a consumer group, not a share group", group_id=group_id)
         try:
-            self._connection.call_group(group_id, DeleteGroup())
+            self._connection.call_group(group_id, DeleteGroup(0))
         except GroupIdNotFoundError:
             if not own:  # until its first member joins, a group consists only of options
                 raise
