@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -21,7 +22,7 @@ from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
-from streamlog.errors import ConfigError, InvalidGroupIdError
+from streamlog.errors import ConfigError, InvalidGroupIdError, ReadOnlyError
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -275,8 +276,11 @@ def open_group(cluster: Cluster, *arguments: Any) -> ShareGroup:
 
 def opened(group: ShareGroup) -> ShareGroup:
     """Declare a group, unless it is only inspected."""
-    if group._changes or (group._topics and not group._backend.directory.read_only):
+    if group._changes:
         declare(group)
+    elif group._topics:
+        with suppress(ReadOnlyError):
+            declare(group)
     return group
 
 
