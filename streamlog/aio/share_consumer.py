@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from streamlog.aio.consumer_calls import ATTEMPT_SECONDS_MAX, SerialCalls
@@ -18,7 +19,14 @@ from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
 from streamlog.aio.waiting import WouldBlock
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.client.queues.job import Job
-from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
+from streamlog.client.queues.share_consumer import (
+    WAIT_MS,
+    advance_loop,
+    current_job,
+    leave_loop,
+    put_back,
+    share_engine_of,
+)
 from streamlog.client.queues.share_consumer import ShareConsumer as BlockingConsumer
 from streamlog.client.timeouts import milliseconds
 from streamlog.errors import IllegalStateError, StreamlogError
@@ -158,7 +166,7 @@ class ShareCalls(SerialCalls[BlockingConsumer]):
 
     def _put_back(self, found: object) -> None:
         if self.blocking is not None and isinstance(found, (list, Job)):
-            self.blocking._put_back(found if isinstance(found, list) else [found])
+            put_back(self.blocking, found if isinstance(found, list) else [found])
 
     def wakeup(self) -> None:
         self._is_woken = True
@@ -172,7 +180,7 @@ class ShareCalls(SerialCalls[BlockingConsumer]):
             self._releasing = asyncio.ensure_future(self.call(lambda _: None))
             self._releasing.add_done_callback(lambda done: done.cancelled() or done.exception())
 
-        if not self.is_finished and self.blocking is not None and self.blocking._current is job:
+        if not self.is_finished and self.blocking is not None and current_job(self.blocking) is job:
             self._abandoned = job
             with suppress(RuntimeError):  # the event loop is closed
                 self.workers.loop.call_soon_threadsafe(start)
@@ -186,8 +194,7 @@ class ShareCalls(SerialCalls[BlockingConsumer]):
         if self._is_woken:
             self._is_woken = False
             blocking.wakeup()
-        if blocking._current is self._abandoned:
-            blocking._leave_loop()
+        leave_loop(blocking, self._abandoned)
         return blocking
 
     def _create(self) -> BlockingConsumer:
@@ -218,8 +225,8 @@ class _Jobs(AsyncIterator[Job]):
                 "one consumer per task, or ShareGroup.run with several workers"
             )
         self._polls = self._calls.polls + 1
-        # A bound method would let the thread keep this object alive, and delay `__del__`.
-        self._job = await self._calls.wait_for(_first_job if self._job is None else BlockingConsumer._advance)
+        # A closure over `self` would let the thread keep this object alive, and delay `__del__`.
+        self._job = await self._calls.wait_for(partial(advance_loop, is_first=self._job is None))
         if self._job is None:
             raise StopAsyncIteration
         return self._job
@@ -227,8 +234,3 @@ class _Jobs(AsyncIterator[Job]):
     def __del__(self) -> None:
         if self._job is not None:
             self._calls.abandon(self._job)
-
-
-def _first_job(blocking: BlockingConsumer) -> Job | None:
-    blocking._leave_loop()
-    return blocking._advance()

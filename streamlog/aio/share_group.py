@@ -13,7 +13,13 @@ from streamlog.aio.share_consumer import ShareCalls, ShareConsumer
 from streamlog.client.groups.consumer_group import stoppable
 from streamlog.client.groups.error_policy import BACKOFF
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
-from streamlog.client.queues.share_group import opened, prepare_run, queue_policy
+from streamlog.client.queues.share_group import (
+    consumer_config_of,
+    members_take_turns,
+    opened,
+    prepare_run,
+    queue_policy,
+)
 from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.record_serdes import needs_record
 
@@ -102,7 +108,7 @@ class ShareGroup:
 
     def consumer(self, *, config: Mapping[str, Any] | None = None, **options: Any) -> ShareConsumer:
         """Create a consumer of the group's topics. Close it, or use it with `async with`."""
-        parsed = self._blocking._consumer_config.replaced(options, config)
+        parsed = consumer_config_of(self._blocking).replaced(options, config)
         return self._member(parsed, lambda: self._declared().consumer(config=config, **options))
 
     def _member(self, config: ShareConsumerConfig, make: Callable[[], Any]) -> ShareConsumer:
@@ -136,10 +142,10 @@ class ShareGroup:
         options["stop_at_end"] = stop_at_end
         with stoppable(run):
             make, take_turns = await self._call(
-                lambda group: (prepare_run(group, policy, options), group._groups.members_take_turns)
+                lambda group: (prepare_run(group, policy, options), members_take_turns(group))
             )
             keeper, turn = LockKeeper(self._blocking._backend.runtime), asyncio.Lock() if take_turns else None
-            members = [self._member(self._blocking._consumer_config, make) for _ in range(workers)]
+            members = [self._member(consumer_config_of(self._blocking), make) for _ in range(workers)]
             try:
                 await run.run(members, lambda member: _Worker(run, member._calls, keeper, turn).work())
             finally:
@@ -166,7 +172,8 @@ class _Worker(QueueWorker):
         self, run: TaskRun, calls: ShareCalls, keeper: LockKeeper, turn: asyncio.Lock | None
     ) -> None:
         assert calls.blocking is not None  # `async with` has created it
-        super().__init__(run, share_engine_of(calls.blocking), keeper, nullcontext())
+        self._engine = share_engine_of(calls.blocking)
+        super().__init__(run, self._engine, keeper, nullcontext())
         self._calls, self._turn, config = calls, turn or asyncio.Lock(), calls.blocking.config
         self._uses_registry = needs_record(config.key_deserializer) or needs_record(config.value_deserializer)
 

@@ -141,15 +141,6 @@ class ShareConsumer:
         except StreamlogError as error:  # a generator's finalizer cannot raise
             engine.log.warn("failures", "jobs may be delivered again: %s", error)
 
-    def _put_back(self, jobs: list[Job]) -> None:
-        """Return the jobs of a cancelled asyncio call to the group, without counting an attempt."""
-        self._current = None
-        for job in jobs:
-            del self._delivered[place_of(job)]
-            self._engine.finish(job, RETURN)
-        self._engine.return_fetched()
-        self._engine.exchange()
-
     def _next(self, *, may_raise: bool) -> Job | None:
         engine = self._engine
         if (stored := engine.take()) is None:
@@ -255,3 +246,31 @@ class ShareConsumer:
 def share_engine_of(consumer: ShareConsumer) -> ShareEngine:
     """Return a consumer's engine."""
     return consumer._engine
+
+
+def current_job(consumer: ShareConsumer) -> Job | None:
+    """Return the job that a loop is handling."""
+    return consumer._current
+
+
+def advance_loop(consumer: ShareConsumer, is_first: bool) -> Job | None:
+    """Make one step of an `async for`."""
+    if is_first:
+        consumer._leave_loop()
+    return consumer._advance()
+
+
+def leave_loop(consumer: ShareConsumer, job: Job | None) -> None:
+    """Release the job of an `async for` that has ended, unless the consumer has moved past it."""
+    if consumer._current is job:
+        consumer._leave_loop()
+
+
+def put_back(consumer: ShareConsumer, jobs: list[Job]) -> None:
+    """Return the jobs of a cancelled asyncio call to the group, without counting an attempt."""
+    consumer._current = None
+    for job in jobs:
+        del consumer._delivered[place_of(job)]
+        consumer._engine.finish(job, RETURN)
+    consumer._engine.return_fetched()
+    consumer._engine.exchange()

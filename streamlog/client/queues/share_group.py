@@ -295,6 +295,16 @@ def declare(group: ShareGroup) -> None:
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
 
 
+def consumer_config_of(group: ShareGroup) -> ShareConsumerConfig:
+    """Return the default options of a group's consumers."""
+    return group._consumer_config
+
+
+def members_take_turns(group: ShareGroup) -> bool:
+    """Return whether only one idle worker of a run needs to poll."""
+    return group._groups.members_take_turns
+
+
 def queue_policy(
     on_error: Any, retries: int | None, backoff: object, dead_letters: str | None
 ) -> ErrorPolicy:
