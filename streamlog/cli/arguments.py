@@ -35,6 +35,7 @@ COMMANDS: Final = {
     "sql": "commands.sql",
     "schemas": "commands.schemas",
     "groups": "commands.groups",
+    "queues": "commands.queues",
     "streams": "commands.streams",
     "serve": "commands.serve",
     "ui": "commands.ui",

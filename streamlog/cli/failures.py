@@ -22,8 +22,8 @@ TERMINATED: Final = 143
 
 READ_ONLY_COMMANDS: Final = (
     "consume (without --group), sql, topics list and describe, groups list and describe, groups reset-offsets --dry-run, "
-    "transactions list and describe, quotas list, connect status and offsets, dump, verify, backup, and mirror "
-    "(as the source)"
+    "queues list and describe, transactions list and describe, quotas list, connect status and offsets, dump, "
+    "verify, backup, and mirror (as the source)"
 )
 _CORRUPTION_ADVICE: Final = (
     "Run `streamlog verify` to list all corruption, or `streamlog restore` to return to a backup"

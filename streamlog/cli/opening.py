@@ -37,7 +37,7 @@ from streamlog.storage.guests import live_guests
 
 RECORD_BYTES_MAX: Final = 2**31 - 1
 """The producers' `max_request_size`. It is so large that only `max.message.bytes` limits a record."""
-URL_COMMANDS: Final = "topics, produce, consume, groups, sql, streams, ui, connect and mirror"
+URL_COMMANDS: Final = "topics, produce, consume, groups, queues, sql, streams, ui, connect and mirror"
 
 Ownership = Literal["no", "if possible", "required"]
 

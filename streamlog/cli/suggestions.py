@@ -24,6 +24,8 @@ COMMANDS: Final[Mapping[str, str]] = {
     "console-producer": "produce",
     "lag": "groups describe",
     "consumer-groups": "groups",
+    "share-groups": "queues",
+    "jobs": "queues",
     "start": "serve",
     "server": "serve",
 }

@@ -12,17 +12,20 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_cluster
+from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.queue_reports import COUNTS, queue_names, queue_reports
 from streamlog.client.cluster.registry import registry
 from streamlog.client.cluster.schemas import remote_registry, with_registry
 from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.queues.share_consumer import ShareConsumer
 from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import closest, plural
 from streamlog.runtime import current_frames
@@ -40,6 +43,7 @@ THREAD_EXIT_S: Final = 1.0
 DISCONNECT_POLLS: Final = 100
 DISCONNECT_POLL_S: Final = 0.01
 NAME_CHARACTERS_MAX: Final = 100
+QUEUES_MS: Final = 2_000
 RECORDS_SHOWN: Final = 3
 PARTITIONS_SHOWN: Final = 16
 
@@ -161,6 +165,10 @@ class Leaks:
             if not (engine_of(consumer).is_dropped or engine_of(consumer).is_internal)
         ]
         unclosed += cluster._consumers.never_closed
+        owners = [
+            getattr(close, "__self__", None) for close in cluster._called_before_closing.copy().values()
+        ]
+        unclosed += [repr(owner) for owner in owners if isinstance(owner, ShareConsumer)]
         lines = [
             f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed
         ]
@@ -169,6 +177,7 @@ class Leaks:
             for group, member in _members(cluster)
             if not member.client_id.startswith("streamlog") and not _is_closed_static(cluster, group, member)
         ]
+        lines += _share_clients(cluster)
         others = [
             handle for handle in _open_handles() if handle not in self._clusters and handle is not cluster
         ]
@@ -201,6 +210,16 @@ def _members(cluster: Cluster) -> list[tuple[str, GroupMember]]:
         ]
     except StreamlogError:
         return []  # the members cannot be determined
+
+
+def _share_clients(cluster: Cluster) -> Iterator[str]:
+    """Yield a line for each Kafka client that is still in a share group."""
+    with suppress(StreamlogError):  # the members cannot be determined
+        groups = LocalShareGroups(brokers_of(cluster))
+        for name in queue_names(cluster, QUEUES_MS) if _all_brokers_running(cluster) else ():
+            for member in groups.describe(name).members.values():
+                if not member.incarnation:
+                    yield f"consumer of client {member.client_id!r} is still in share group {name!r}; close it"
 
 
 def _is_closed_static(cluster: Cluster, group: str, member: GroupMember) -> bool:
@@ -273,6 +292,9 @@ def describe_state(cluster: Cluster) -> str:
                 group = cluster.consumer_group(name)
                 members = plural(len(group.members()), "member")
                 lines.append(f"group {name}  {group.state}, {members}, {_describe_progress(group)}")
+            for report in queue_reports(cluster, queue_names(cluster, QUEUES_MS), QUEUES_MS):
+                counts = ", ".join(f"{name} {getattr(report, name)}" for name in COUNTS)
+                lines.append(f"queue {report.queue}  {report.error or counts}")
     except StreamlogError as error:
         lines.append(f"cannot read the rest of the cluster state: {error}")
     return "\n".join(lines)

@@ -11,7 +11,7 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.client.groups.consumer_group import GroupMember
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, call_any_coordinator
 from streamlog.core.group.group_events import ForceRebalance, LeaveGroup, LeavingMember
-from streamlog.errors import UnknownMemberIdError
+from streamlog.errors import UnknownMemberIdError, UnsupportedOperationError
 from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
@@ -33,6 +33,11 @@ def remove_members(cluster: Cluster, group: str, members: list[GroupMember]) -> 
 def all_members(cluster: Cluster, group: str) -> list[GroupMember]:
     """Return the members of a group. Raises UnknownMemberIdError if there are none."""
     members = cluster.consumer_group(group).members()
+    if not members and group in cluster.share_groups:
+        raise UnsupportedOperationError(
+            f"{group!r} is a share group, but this fault applies only to consumer groups; "
+            'inject a fault into "ShareFetch" or "ShareAcknowledge" instead'
+        )
     if not members:
         raise UnknownMemberIdError(
             f"group {group!r} has no members; wait for them with settle(cluster, groups={group!r})",

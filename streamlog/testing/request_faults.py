@@ -31,6 +31,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
+from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
     ConfigError,
     LeaderNotAvailableError,
@@ -66,7 +67,7 @@ IN_PROCESS: Final[dict[type, str]] = {
     api.AddPartitions: "AddPartitionsToTxn",
     api.EndTxn: "EndTxn",
 }
-"""Kafka's API name for each request of an in-process client, apart from Fetch and `GROUP_APIS`."""
+"""Kafka's API name for each request of an in-process client, apart from Fetch, share requests and `GROUP_APIS`."""
 ALWAYS: Final = -1
 
 
@@ -491,6 +492,10 @@ def api_and_topics(request: object) -> tuple[str, frozenset[str]]:
         name = type(request.event).__name__
         offsets = getattr(request.event, "offsets", ())
         return (name if name in GROUP_APIS else ""), frozenset([topic for topic, _ in offsets])
+    if isinstance(request, api.ShareRequest) and isinstance(event := request.event, ShareFetch):
+        if event.acknowledgements or event.renews or event.leaves:
+            return "ShareAcknowledge", frozenset([given.partition[0] for given in event.acknowledgements])
+        return "ShareFetch", frozenset([log.partition[0] for log in event.ranges])
     if isinstance(request, api.TransactionRequest):
         partitions = getattr(request.event, "partitions", ())
         return IN_PROCESS.get(type(request.event), ""), frozenset([topic for topic, _ in partitions])

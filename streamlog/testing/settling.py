@@ -48,6 +48,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
+from streamlog.testing.settling_queues import QueueCheck
 from streamlog.wire.handlers.authorized_operations import is_client_authorized
 from streamlog.wire.handlers.patterns import matching_topics
 
@@ -122,14 +123,17 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
     The call also waits for the pending records of producers in this process. Unless it is named in `groups`,
     a group without members counts as finished if it has nothing left to read.
 
+    A job queue has settled when it has no waiting or running job. That includes scheduled jobs that are due
+    and, if it has members, retries that fall due within nine tenths of the timeout.
+
     When the call returns, the records that the groups' transactions wrote are readable. On an Apache Kafka
     cluster they may become readable slightly later.
 
     Args:
         cluster: The cluster to wait for.
         timeout: Maximum time to wait, in seconds.
-        groups: The group or groups to wait for. They do not have to exist yet. By default the call waits for
-            all groups, and if there are none, for the first one to appear.
+        groups: The consumer groups and share groups to wait for. They do not have to exist yet. By default
+            the call waits for all groups, and if there are none, for the first one to appear.
 
     Raises:
         NotSettledError: The timeout expired. This is an `AssertionError` whose message explains which group
@@ -163,18 +167,20 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
     deadline_ms = clock.monotonic_ms() + timeout_ms
     brokers = backend if isinstance(backend, BrokerCluster) else None
     changes = Poller(backend) if brokers is None else ChangeWatcher(brokers)
-    find_stuck = _stuck_remote if brokers is None else _stuck
+    queues = QueueCheck(cluster, groups, timeout_ms)
     try:
         while True:
             changes.follow(groups)
             try:
-                written = _written(cluster)
-                stuck = [*find_stuck(cluster, groups), *_pending_sends(cluster)]
+                names = queues.names()
+                written = _written(cluster) + queues.written(names)
+                stuck = [Stuck(name, why) for name, why in queues.stuck(names)]
+                stuck += [*_stuck_consumers(cluster, groups, names), *_pending_sends(cluster)]
                 # Check markers last: if a transaction's offsets were seen as committed above, it is already
                 # decided, so any markers that it still has to write are found here.
                 if brokers is not None and not stuck:
                     stuck = list(_pending_markers(brokers))
-                if not stuck and _written(cluster) != written:
+                if not stuck and _written(cluster) + queues.written(names) != written:
                     # One group's output may be the input of a group that was already checked.
                     stuck = [Stuck(None, "records are still being written")]
             except StreamlogError as error:  # a coordinator or a leader is being replaced
@@ -189,6 +195,14 @@ def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] 
             changes.wait(left_ms)
     finally:
         changes.close()
+
+
+def _stuck_consumers(cluster: Cluster, groups: list[str] | None, queues: list[str]) -> Iterable[Stuck]:
+    """Check the consumer groups, without expecting one to appear in place of a queue."""
+    find_stuck = _stuck if isinstance(backend_of(cluster), BrokerCluster) else _stuck_remote
+    if groups is not None and queues:
+        groups = [name for name in groups if name not in queues or name in cluster.groups]
+    return [stuck for stuck in find_stuck(cluster, groups) if not (queues and stuck.why == NO_GROUPS)]
 
 
 def _warn_of_limits(cluster: Cluster, brokers: BrokerCluster | None, groups: list[str] | None) -> None:

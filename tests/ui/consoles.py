@@ -39,6 +39,7 @@ VIEWS = {
     "/schema?subject=payments-value": "Changes since version 1",
     "/groups": "billing",
     "/group?name=billing&to=earliest": "Preview of the reset",
+    "/queues": "Job queues",
     "/connectors": "archive",
     "/letters": "too cheap",
     "/brokers": "Broker 0",

@@ -140,18 +140,22 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 
 def _require_group(cluster: Any, name: str, directory: str) -> str:
-    names = cluster.groups
+    return require_listed("consumer group", name, cluster.groups, directory)
+
+
+def require_listed(kind: str, name: str, names: list[str], directory: str) -> str:
+    """Return the name of a consumer group or job queue, or raise an error that suggests existing ones."""
     if name in names:
         return name
-    suggestion = closest(name, names)
+    suggestion, noun = closest(name, names), kind.split()[-1]
     hint = (
         f"did you mean {suggestion!r}?"
         if suggestion
-        else f"available groups: {', '.join(names[:8])}"
+        else f"available {noun}s: {', '.join(names[:8])}"
         if names
-        else "the cluster has no groups yet"
+        else f"the cluster has no {noun}s yet"
     )
-    raise CommandError(f"no consumer group {name!r} in {directory}; {hint}")
+    raise CommandError(f"no {kind} {name!r} in {directory}; {hint}")
 
 
 def _description(cluster: Any, name: str) -> dict[str, Any]:

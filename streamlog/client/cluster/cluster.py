@@ -32,7 +32,6 @@ from streamlog.config import ConsumerConfig, ProducerConfig
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, SCHEDULE_PREFIX
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidGroupIdError, InvalidTopicError, TopicAlreadyExistsError
-from streamlog.metrics import Metrics
 from streamlog.runtime import call_all
 
 if TYPE_CHECKING:
@@ -611,16 +610,6 @@ class Cluster(
         return [name for name in self._admin.groups() if not name.startswith(SCHEDULE_PREFIX)]
 
     # -- metrics, maintenance and closing --------------------------------------------------------------------
-
-    def metrics(self) -> Metrics:
-        """Take a snapshot of all metrics.
-
-        Returns:
-            The metrics, keyed by Kafka's MBean names. `Metrics.prometheus` formats them for Prometheus.
-        """
-        self._check_open()
-        with self._backend.together():  # batches the requests for consumer lag
-            return self._backend.metrics.snapshot()
 
     def clean(self) -> CleanerReport:
         """Apply retention and compaction now, without waiting for the background cleaner.

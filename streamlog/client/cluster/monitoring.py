@@ -1,10 +1,11 @@
-"""The methods of `Cluster` that describe it for monitoring: its data flow, its events and the owner's metrics."""
+"""The methods of `Cluster` that describe it for monitoring: its data flow, its events and its metrics."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
 from streamlog.errors import ConfigError
+from streamlog.metrics import Metrics
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -12,7 +13,6 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.flow import Flow
-    from streamlog.metrics import Metrics
     from streamlog.runtime.activity import Event
 
 
@@ -23,6 +23,20 @@ class MonitoringMixin:
 
     def _check_open(self) -> None:
         raise NotImplementedError
+
+    def metrics(self) -> Metrics:
+        """Take a snapshot of all metrics.
+
+        Returns:
+            The metrics, keyed by Kafka's MBean names. `Metrics.prometheus` formats them for Prometheus.
+        """
+        from streamlog.client.cluster.queue_reports import queue_readings
+
+        self._check_open()
+        with self._backend.together():  # batches the requests for consumer lag
+            snapshot = self._backend.metrics.snapshot()
+        queues = dict(queue_readings(cast("Cluster", self)))
+        return snapshot | Metrics(queues) if queues else snapshot
 
     def flow(self) -> Flow:
         """Describe the data flow: which producers, connectors, applications and groups use which topics.

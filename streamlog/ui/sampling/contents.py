@@ -17,6 +17,7 @@ from streamlog.ui.formatting import visible
 from streamlog.ui.sampling.components import ComponentsProbe
 from streamlog.ui.sampling.partitions import PartitionsProbe, TopicSample
 from streamlog.ui.sampling.probe import Budget, Probe
+from streamlog.ui.sampling.queues import QueuesProbe
 
 if TYPE_CHECKING:
     from streamlog import Cluster
@@ -126,9 +127,10 @@ class ContentsProbe(Probe[ContentsSample]):
         budget: Budget,
         partitions: PartitionsProbe,
         components: ComponentsProbe,
+        queues: QueuesProbe,
     ) -> None:
         super().__init__(cluster, runtime, budget, ContentsSample())
-        self._partitions, self._components = partitions, components
+        self._partitions, self._components, self._queues = partitions, components, queues
         self._wanted: Sequence[str] = ()
         self._inspected: dict[str, tuple[int, int | None, str]] = {}
         """The time at which each topic's format was detected, and its number of records and its id then."""
@@ -154,6 +156,7 @@ class ContentsProbe(Probe[ContentsSample]):
         targets = {
             components.nodes[edge.target].name for edge in components.edges if edge.kind == "dead_letters"
         }
+        targets.update(report.dead_letters for report in self._queues.result if report.dead_letters)
         dead = sorted((targets | self._with_errors) & topics.keys())
         letters = {name: self._letters(topics[name]) for name in dead}
         self._letters_of = {name: topics[name] for name in dead}

@@ -103,7 +103,7 @@ class PartitionsProbe(Probe[ClusterSample]):
     """
 
     name = "partitions"
-    share = 0.45
+    share = 0.4
 
     def __init__(self, cluster: Cluster, runtime: Runtime, budget: Budget, is_kafka: bool) -> None:
         super().__init__(cluster, runtime, budget, ClusterSample())

@@ -11,6 +11,7 @@ from streamlog.ui.sampling.groups import GroupsProbe
 from streamlog.ui.sampling.owner import EventsProbe, MetricsProbe
 from streamlog.ui.sampling.partitions import PartitionsProbe
 from streamlog.ui.sampling.probe import Budget, Probe
+from streamlog.ui.sampling.queues import QueuesProbe
 
 if TYPE_CHECKING:
     from streamlog import Cluster
@@ -30,11 +31,18 @@ class Sampler:
         shared = cluster, runtime, Budget()
         self.partitions = PartitionsProbe(*shared, is_kafka)
         self.groups = GroupsProbe(*shared)
+        self.queues = QueuesProbe(*shared, [])
         self.events = EventsProbe(*shared, self.partitions.wake)
         self.metrics = MetricsProbe(*shared)
         self.components = ComponentsProbe(*shared)
-        self.contents = ContentsProbe(*shared, self.partitions, self.components)
-        self._sources: list[Probe[Any]] = [self.partitions, self.groups, self.events, self.components]
+        self.contents = ContentsProbe(*shared, self.partitions, self.components, self.queues)
+        self._sources: list[Probe[Any]] = [
+            self.partitions,
+            self.groups,
+            self.queues,
+            self.events,
+            self.components,
+        ]
         self.probes: list[Probe[Any]] = [*self._sources, self.metrics, self.contents]
 
     def start(self) -> None:

@@ -12,6 +12,7 @@ from streamlog.ui.views import (
     messages,
     metrics,
     overview,
+    queues,
     records,
     schemas,
     sql,
@@ -22,6 +23,6 @@ BLUEPRINTS: Final = tuple(
     module.blueprint
     for module in (
         *(overview, flow, topics, messages, records, sql, schemas),
-        *(groups, connectors, letters, brokers, metrics, jump),
+        *(groups, queues, connectors, letters, brokers, metrics, jump),
     )
 )

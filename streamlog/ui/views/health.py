@@ -187,6 +187,7 @@ def badges(sampler: Sampler) -> dict[str, tuple[str, str]]:
     counts = {
         "topics": len(cluster.topics),
         "groups": len(sampler.groups.result),
+        "queues": len(sampler.queues.result),
         "schemas": len(components.subjects),
         "connectors": len({connector.name for connector in components.connectors}),
     }

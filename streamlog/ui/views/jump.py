@@ -1,4 +1,4 @@
-"""Jump to a topic, group, connector, application, query, subject or page by its name."""
+"""Jump to a topic, group, queue, connector, application, query, subject or page by its name."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ PAGES: Final = {
     "SQL": "/sql",
     "Schemas": "/schemas",
     "Groups": "/groups",
+    "Queues": "/queues",
     "Connectors": "/connectors",
     "Dead letters": "/letters",
     "Brokers": "/brokers",
@@ -33,6 +34,7 @@ def _names(sampler: Sampler) -> Iterator[tuple[str, str]]:
     others = [node for node in components.nodes.values() if node.kind not in ("topic", "group")]
     yield from ((node.name, node.kind) for node in others)
     yield from ((name, "group") for name in sampler.groups.result)
+    yield from ((report.queue, "queue") for report in sampler.queues.result)
     yield from ((name, "subject") for name in components.subjects)
     yield from ((name, "page") for name in PAGES)
 
@@ -42,6 +44,8 @@ def _location(name: str, kind: str) -> str:
         return f"/topics/{name}/messages" if kind == "topic" else PAGES[name]
     if kind in ("group", "subject"):
         return url("/group", name=name) if kind == "group" else url("/schema", subject=name)
+    if kind == "queue":
+        return url("/queues", q=name)
     return url("/flow", node=f"{kind}:{name}")
 
 

@@ -1,0 +1,56 @@
+"""`streamlog queues`, and the maintenance commands on a directory with queues."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import streamlog
+from streamlog.client.scheduling.stored import schedule_name
+from tests.busy_queue import COUNTS, busy_queue
+
+IDLE = {**COUNTS, "waiting": 9, "running": 0, "members": 0}
+
+
+@pytest.fixture
+def filled(cli: Any, store: str) -> Any:
+    with streamlog.open(store, sync="off") as cluster, busy_queue(cluster):
+        return cli
+
+
+def test_list_describe_and_delete(filled: Any) -> None:
+    header, row = filled("queues", "list").text.splitlines()
+    assert header.split() == ["queue", "topics", *COUNTS, "oldest"]
+    assert row.split()[:-2] == ["mailers", "emails", "9", "0", "3", "2", "0"]
+    [queue] = filled("queues", "describe", "mailers", "--json").json
+    assert sorted(row["start"] for row in queue["partitions"]) == [0, 2]
+    assert "emails.dead" in filled("queues", "describe").text
+    filled("queues", "delete", "mailers", "mailer").failed(1, "no job queue 'mailer'", "mean 'mailers'")
+    assert filled("queues", "delete", "mailers").text == "deleted queue mailers\n"
+    assert filled("queues", "list", "--json").json == []
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shared", [False, True])
+def test_list_next_to_the_owner(run_process: Any, store: str, shared: bool) -> None:
+    with streamlog.open(store, sync="off", shared=shared) as cluster, busy_queue(cluster):
+        [queue] = run_process("queues", "list", "--json").json
+        assert COUNTS.items() <= queue.items()
+        run_process("queues", "delete", "mailers").failed(1, "member" if shared else "queues list")
+
+
+def test_verify_dump_backup_and_restore(filled: Any, tmp_path: Path) -> None:
+    copy, restored = str(tmp_path / "copy"), str(tmp_path / "restored")
+    assert filled("backup", copy).code == filled("restore", copy, "--dir", restored).code == 0
+    assert filled("verify").code == filled("verify", "--dir", restored).code == 0
+    assert IDLE.items() <= filled("queues", "list", "--json", "--dir", restored).json[0].items()
+    for topic in ("__share_group_state", schedule_name("mailers")):
+        dumped = filled("dump", topic, "--show", "records")
+        assert dumped.code == 0 and "emails" in dumped.text
+    with (
+        streamlog.open(restored, sync="off") as cluster,
+        cluster.share_group("mailers", "emails").consumer() as consumer,
+    ):
+        assert len(consumer.poll(30, 100)) == 9
