@@ -59,7 +59,7 @@ def test_one_hour_reminder(cluster: Cluster, jobs: Any, streamlog_clock: Any) ->
 @pytest.mark.parametrize("groups", [None, "mailers"])
 def test_waiting_and_running_jobs_are_reported(cluster: Cluster, jobs: Any, groups: str | None) -> None:
     send(cluster)
-    with pytest.raises(NotSettledError, match="'mailers' has 2 waiting jobs and 0 members$"):
+    with pytest.raises(NotSettledError, match=r"'mailers' has 2 waiting jobs and 0 members$"):
         settle(cluster, 0, groups)
     with jobs.consumer() as consumer:
         assert len(consumer.poll(30, 2)) == 2
