@@ -77,18 +77,25 @@ class QueueCheck:
         for topic in [schedule_name(name), *group.topics]:
             if any(view.last_stable_offset < view.high_watermark for view in self._views(topic)):
                 return f"waits for an open transaction in topic {topic!r}"
-        if status.delayed and status.members and self._retries_soon(name):
-            return "has a job that is about to be retried"
+        if status.members and self._retries_soon(name):
+            return "has a job that is about to be retried, or has just started"
         return ""
 
     def _retries_soon(self, name: str) -> bool:
         groups = admin_of(self._cluster).share_groups()
-        return isinstance(groups, LocalShareGroups) and any(
+        if not isinstance(groups, LocalShareGroups):
+            from streamlog.backends.kafka.share_copies import retries_of
+
+            return self._is_soon(retries_of(self._cluster, name).status().next_due_ms)
+        return any(
             view.released
             or view.running
-            or (view.next_due_ms is not None and view.next_due_ms <= self._retries_until_ms)
+            or self._is_soon(view.next_due_ms)
             for view in groups.describe(name).partitions.values()
         )
+
+    def _is_soon(self, due_ms: int | None) -> bool:
+        return due_ms is not None and due_ms <= self._retries_until_ms
 
     def _views(self, topic: str) -> Iterator[ReplicaState]:
         image = find_topic(self._cluster, topic)

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from streamlog import Cluster, errors
+from streamlog import Cluster, connect, errors
 from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.testing import Faults, NotSettledError, settle
 from streamlog.testing.fixtures import Leaks, describe_state
@@ -49,9 +49,10 @@ def test_one_hour_reminder(cluster: Cluster, jobs: Any, streamlog_clock: Any) ->
     sent: list[Any] = []
     with running(jobs, sent.append):
         jobs.schedule("emails", b"reminder", delay="1h")
-        settle(cluster, 7200)
+        streamlog_clock.advance(3500)
+        settle(cluster, 200)
         assert not sent
-        streamlog_clock.advance(3600)
+        streamlog_clock.advance(100)
         settle(cluster)
         assert [job.value for job in sent] == [b"reminder"]
 
@@ -146,6 +147,50 @@ def test_faults_repeat_no_job(cluster: Cluster, jobs: Any, streamlog_faults: Fau
     seen: list[Any] = []
     jobs.run(seen.append, stop_at_end=True)
     assert [job.delivery_count for job in seen] == [1, 1] and all(rule.met for rule in rules)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("api", ["ShareGroupHeartbeat", "ShareFetch", "ShareAcknowledge"])
+def test_faults_and_leaks_of_a_kafka_client(
+    cluster: Cluster, jobs: Any, kafka_bootstrap: str, streamlog_faults: Faults, api: str
+) -> None:
+    kafka = pytest.importorskip("confluent_kafka", minversion="2.16")
+    cluster.create_topic("letters", partitions=2)
+    error = errors.NotCoordinatorError if "Heartbeat" in api else errors.NotLeaderOrFollowerError
+    streamlog_faults.fail_next(api, error, topic="emails")
+    streamlog_faults.drop_next(api)
+    consumer = kafka.ShareConsumer({"bootstrap.servers": kafka_bootstrap, "group.id": "mailers"})
+
+    def has_finished() -> bool:
+        if streamlog_faults.rules:
+            send(cluster)
+        consumer.poll(0.1)
+        consumer.commit_sync()
+        status = jobs.status()
+        return not (streamlog_faults.rules or status.waiting or status.running)
+
+    try:
+        consumer.subscribe(["emails", "letters"])
+        until(has_finished)
+        assert "still in share group 'mailers'" in Leaks().found(cluster)[0]
+    finally:
+        consumer.close()
+
+
+@pytest.mark.long
+def test_retries_on_a_kafka_cluster(cluster: Cluster, kafka_bootstrap: str) -> None:
+    pytest.importorskip("confluent_kafka", minversion="2.16")
+    finished = []
+
+    def fail_once(job: Any) -> None:
+        assert job.delivery_count > 1
+        finished.append(job)
+
+    send(cluster)
+    with connect(f"kafka://{kafka_bootstrap}") as remote:
+        with running(remote.share_group("mailers", "emails"), fail_once, backoff=2):
+            settle(remote, 60)
+            assert len(finished) == 2
 
 
 def test_final_errors_are_raised(jobs: Any, streamlog_faults: Faults) -> None:

@@ -38,7 +38,19 @@ def test_list_next_to_the_owner(run_process: Any, store: str, shared: bool) -> N
     with streamlog.open(store, sync="off", shared=shared) as cluster, busy_queue(cluster):
         [queue] = run_process("queues", "list", "--json").json
         assert COUNTS.items() <= queue.items()
-        run_process("queues", "delete", "mailers").failed(1, "member" if shared else "queues list")
+        run_process("queues", "delete", "mailers").failed(*((1, "member") if shared else (3, "queues list")))
+
+
+@pytest.mark.long
+def test_queues_of_a_kafka_cluster(cli: Any) -> None:
+    pytest.importorskip("confluent_kafka", minversion="2.16")
+    with streamlog.open(":memory:", sync="off") as cluster, cluster.listen() as listener:
+        where = "--dir", f"kafka://{listener.bootstrap_servers}"
+        with busy_queue(cluster):
+            [queue] = cli("queues", "describe", "--json", *where).json
+        assert (queue["topics"], queue["dead_letters"], queue["running"]) == (["emails"], "emails.dead", None)
+        assert queue["waiting"] + queue["delayed"] == 12
+        assert cli("queues", "delete", "mailers", *where).code == 0 and not cluster.share_groups
 
 
 def test_verify_dump_backup_and_restore(filled: Any, tmp_path: Path) -> None:

@@ -36,6 +36,7 @@ def test_metrics_do_not_wait_for_a_broker(fault: str, repair: str) -> None:
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
         cluster.create_topic("emails", partitions=2, replication_factor=1)
         cluster.share_group("mailers", "emails")
+        simulation.sleep(1)
         getattr(cluster.brokers[1], fault)()
         for _ in range(2):  # before and after the broker's session expires
             started_ms, metrics = simulation.now_ms, cluster.metrics()
