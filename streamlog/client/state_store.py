@@ -232,6 +232,16 @@ class StateStore:
         )
 
 
+def temporary_store(name: str, runtime: Runtime) -> StateStore:
+    """Open a store and unlink its files, so that even a killed process leaves nothing on disk."""
+    from tempfile import TemporaryDirectory
+
+    with TemporaryDirectory(prefix="streamlog-store-", ignore_cleanup_errors=True) as location:
+        store = StateStore(name, location, runtime, lambda _: None, allow_network_fs=True)
+        store._environment.sync()  # the first sync needs the directory, so it cannot wait until `close`
+        return store
+
+
 def file_name(name: object) -> str:
     """Encode a store name as a unique, portable directory name. Raise ConfigError if the name is invalid."""
     if not isinstance(name, str) or not name:

@@ -26,6 +26,11 @@ def backend_of(cluster: Cluster) -> Backend:
     return cluster._backend
 
 
+def check_open(cluster: Cluster) -> None:
+    """Raise ClosedError if the cluster is closed, or StoreForkedError in a forked child."""
+    cluster._check_open()
+
+
 def admin_of(cluster: Cluster) -> Admin:
     """Return the operations on the cluster as a whole."""
     return cluster._admin

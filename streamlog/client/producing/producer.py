@@ -437,6 +437,11 @@ def record_serializer_of(producer: Producer) -> RecordSerializer | None:
     return producer._serialize_record
 
 
+def serialized(producer: Producer, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
+    """Apply a producer's serializers, and return the key, the value and the headers."""
+    return producer._serialized(topic, key, value, headers)
+
+
 def closes_later(producers: Iterable[Producer], close: Callable[[], None]) -> bool:
     """Defer `close` if a signal handler or finalizer has interrupted one of the producers.
 

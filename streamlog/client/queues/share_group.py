@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import admin_of, backend_of, before_closing
+from streamlog.client.cluster.internals import admin_of, backend_of, before_closing, check_open, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
@@ -90,8 +90,7 @@ class ShareGroup(HandlerGroup):
 
     @property
     def _groups(self) -> ShareGroups:
-        if self._cluster.closed:
-            self._backend.raise_closed()
+        check_open(self._cluster)
         return admin_of(self._cluster).share_groups()
 
     # -- inspecting and managing -----------------------------------------------------------------------------
@@ -262,10 +261,10 @@ class ShareGroup(HandlerGroup):
             ConfigError: An argument is invalid, or the group has no topics.
         """
         policy = queue_policy(on_error, retries, backoff, dead_letters)
-        run = QueueRun(self._backend, cast(Any, self), cast(Any, handler), workers, policy, {})
+        run = QueueRun(backend_of(self._cluster), cast(Any, self), cast(Any, handler), workers, policy, {})
         with stoppable(run):
             make_member = prepare_run(self, policy, {**options, "stop_at_end": stop_at_end})
-            run.execute(make_member, self._groups.members_take_turns)
+            run.execute(runtime_of(self._cluster), make_member, self._groups.members_take_turns)
         return run.report()
 
 
@@ -287,7 +286,7 @@ def opened(group: ShareGroup) -> ShareGroup:
 def declare(group: ShareGroup) -> None:
     """Store a group's options and topics, and create its dead-letter topic."""
     cluster, topics = group._cluster, group._topics or ()
-    group._backend.check_may_write("using a share group")
+    backend_of(cluster).check_may_write("using a share group")
     dead_letters = group._changes.get(ShareGroupConfig.DOTTED["dead_letters"])
     if dead_letters is not None:
         check_letters_unread(f"share group {group.group_id!r}", topics, dead_letters)

@@ -244,10 +244,10 @@ class LockKeeper:
 class QueueRun(GroupRun):
     """One call of `ShareGroup.run`, whose workers are threads."""
 
-    def execute(self, make_member: Callable[[], Any], take_turns: bool) -> None:
+    def execute(self, runtime: Runtime, make_member: Callable[[], Any], take_turns: bool) -> None:
         """Run the workers until they stop."""
-        self._make_member, self._keeper = make_member, LockKeeper(self._runtime)
-        self._idle_turn: Any = self._runtime.lock() if take_turns else nullcontext()
+        self._make_member, self._keeper = make_member, LockKeeper(runtime)
+        self._idle_turn: Any = runtime.lock() if take_turns else nullcontext()
         try:
             self.run(None)
         finally:

@@ -21,7 +21,7 @@ from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.scheduling.stored import JOB_KEY_BYTES, SUMMARY_KEY, Summary, due_us_of, key_after
-from streamlog.client.state_store import StateStore
+from streamlog.client.state_store import temporary_store
 from streamlog.errors import OffsetNotAvailableError, StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import call_all
@@ -61,7 +61,9 @@ class Index:
         self._consumer = cluster.consumer(isolation_level="read_committed", fetch_max_wait_ms=FETCH_WAIT_MS)
         engine_of(self._consumer).is_internal = True
         is_persistent = has_values and not is_remote(cluster)
-        self._store = cluster.state_store(name) if is_persistent else _temporary_store(cluster, name)
+        self._store = (
+            cluster.state_store(name) if is_persistent else temporary_store(name, runtime_of(cluster))
+        )
         stored = self._store.get(CHECKPOINT_KEY)
         self.checkpoint = Checkpoint() if stored is None else msgspec.msgpack.decode(stored, type=Checkpoint)
         self._steps: Iterator[None] | None = None
@@ -239,13 +241,3 @@ def _count_jobs(records: list[Record]) -> int:
 
 def _checksum(record: Record) -> int:
     return crc32(record.value or b"", crc32(record.key or b""))
-
-
-def _temporary_store(cluster: Cluster, name: str) -> StateStore:
-    """Open a store and unlink its files, so that even a killed process leaves nothing on disk."""
-    from tempfile import TemporaryDirectory
-
-    with TemporaryDirectory(prefix="streamlog-schedule-", ignore_cleanup_errors=True) as location:
-        store = StateStore(name, location, runtime_of(cluster), lambda _: None, allow_network_fs=True)
-        store._environment.sync()  # the first sync needs the directory, so it cannot wait until `close`
-        return store

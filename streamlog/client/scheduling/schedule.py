@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.internals import backend_of, component_of
+from streamlog.client.cluster.internals import backend_of, check_open, component_of
 from streamlog.client.scheduling.index import Index, find_topic, is_remote, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
 from streamlog.client.scheduling.stored import Summary, schedule_name, wall_us
@@ -80,7 +80,7 @@ class Schedule:
         producer_options: Mapping[str, Any] | None = None,
     ) -> None:
         """Store a record that is to be written to `topic` after `delay`, or at the time `at`."""
-        self._cluster._check_open()
+        check_open(self._cluster)
         self._backend.check_may_write("scheduling a job")
         due_us = checked_due_us(wall_us(self._runtime), delay, at)
         job = self._writer.job(topic, value, key, headers, partition, producer_options or {})
@@ -90,7 +90,7 @@ class Schedule:
 
     def start(self) -> Callable[[], None]:
         """Move due jobs in the background, until every caller has called the function that it got."""
-        self._cluster._check_open()
+        check_open(self._cluster)
         self._backend.check_may_write("moving scheduled jobs")
         user = object()
         with self._users_lock:
@@ -147,7 +147,7 @@ class Schedule:
 
     def delete(self) -> None:
         """Delete all waiting jobs and their topic. Idempotent."""
-        self._cluster._check_open()
+        check_open(self._cluster)
         self._backend.check_may_write("deleting scheduled jobs")
         if find_topic(self._cluster, self._name) is None:
             return
@@ -194,7 +194,7 @@ class Schedule:
         """
         offsets: dict[str, int] = {}
         while True:
-            self._cluster._check_open()
+            check_open(self._cluster)
             image = self._visible_topic()
             if image is None:
                 return empty

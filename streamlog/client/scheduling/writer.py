@@ -12,7 +12,7 @@ from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, De
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES
-from streamlog.client.producing.producer import Producer
+from streamlog.client.producing.producer import Producer, serialized
 from streamlog.client.producing.producer import backend_of as producer_backend_of
 from streamlog.client.scheduling.index import find_topic
 from streamlog.client.scheduling.stored import DUE_US_MAX, REQUEST_BYTES_MAX, Job, new_key
@@ -78,12 +78,9 @@ class Writer:
         """Serialize, partition and validate a record as a producer with these options would."""
         if self._backend.topic(topic).is_hidden:
             raise InvalidTopicError(f"cannot schedule a job for the internal topic {topic!r}", topic=topic)
-        # This producer sends nothing, and must not fence one of the application's.
-        producer = self._producer(
-            {name: given for name, given in options.items() if name.replace(".", "_") != "transactional_id"}
-        )
+        producer = self._producer(dict(options))
         buffer = producer_backend_of(producer).buffer_of(topic)
-        key, value, headers = producer._serialized(topic, key, value, headers)
+        key, value, headers = serialized(producer, topic, key, value, headers)
         key, value = to_bytes(key, "key_serializer"), to_bytes(value, "value_serializer")
         partition = buffer.place(key, value) if partition is None else buffer.checked_partition(partition)
         buffer.partitioner.on_batch_closed(partition)  # spreads the jobs that have no key
