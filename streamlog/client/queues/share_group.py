@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.internals import admin_of, backend_of, before_closing
+from streamlog.client.cluster.internals import admin_of, backend_of, before_closing, check_open, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
@@ -21,7 +22,7 @@ from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
-from streamlog.errors import ConfigError, InvalidGroupIdError
+from streamlog.errors import ConfigError, InvalidGroupIdError, ReadOnlyError
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -89,8 +90,7 @@ class ShareGroup(HandlerGroup):
 
     @property
     def _groups(self) -> ShareGroups:
-        if self._cluster.closed:
-            self._backend.raise_closed()
+        check_open(self._cluster)
         return admin_of(self._cluster).share_groups()
 
     # -- inspecting and managing -----------------------------------------------------------------------------
@@ -261,10 +261,10 @@ class ShareGroup(HandlerGroup):
             ConfigError: An argument is invalid, or the group has no topics.
         """
         policy = queue_policy(on_error, retries, backoff, dead_letters)
-        run = QueueRun(self._backend, cast(Any, self), cast(Any, handler), workers, policy, {})
+        run = QueueRun(backend_of(self._cluster), cast(Any, self), cast(Any, handler), workers, policy, {})
         with stoppable(run):
             make_member = prepare_run(self, policy, {**options, "stop_at_end": stop_at_end})
-            run.execute(make_member, self._groups.members_take_turns)
+            run.execute(runtime_of(self._cluster), make_member, self._groups.members_take_turns)
         return run.report()
 
 
@@ -275,20 +275,33 @@ def open_group(cluster: Cluster, *arguments: Any) -> ShareGroup:
 
 def opened(group: ShareGroup) -> ShareGroup:
     """Declare a group, unless it is only inspected."""
-    if group._changes or (group._topics and not group._backend.directory.read_only):
+    if group._changes:
         declare(group)
+    elif group._topics:
+        with suppress(ReadOnlyError):
+            declare(group)
     return group
 
 
 def declare(group: ShareGroup) -> None:
     """Store a group's options and topics, and create its dead-letter topic."""
     cluster, topics = group._cluster, group._topics or ()
-    group._backend.check_may_write("using a share group")
+    backend_of(cluster).check_may_write("using a share group")
     dead_letters = group._changes.get(ShareGroupConfig.DOTTED["dead_letters"])
     if dead_letters is not None:
         check_letters_unread(f"share group {group.group_id!r}", topics, dead_letters)
         make_topic(cluster, dead_letters, sorted(set(topics).intersection(cluster.topics)))
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
+
+
+def consumer_config_of(group: ShareGroup) -> ShareConsumerConfig:
+    """Return the default options of a group's consumers."""
+    return group._consumer_config
+
+
+def members_take_turns(group: ShareGroup) -> bool:
+    """Return whether only one idle worker of a run needs to poll."""
+    return group._groups.members_take_turns
 
 
 def queue_policy(
