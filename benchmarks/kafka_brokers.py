@@ -53,7 +53,10 @@ def free_ports(count: int) -> list[int]:
 
 @contextmanager
 def kafka_brokers(
-    directory: Path, count: int = BROKERS, options: Mapping[str, object] | None = None, processes: list[subprocess.Popen[bytes]] | None = None
+    directory: Path,
+    count: int = BROKERS,
+    options: Mapping[str, object] | None = None,
+    processes: list[subprocess.Popen[bytes]] | None = None,
 ) -> Iterator[str]:
     """Start `count` brokers with a 512 MB heap each, and yield their `bootstrap.servers`.
 
@@ -112,7 +115,9 @@ def restart_brokers(bootstrap: str, processes: list[subprocess.Popen[bytes]]) ->
     for number, process in enumerate(processes):
         process.kill()
         process.wait()
-        processes[number] = subprocess.Popen(process.args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        processes[number] = subprocess.Popen(
+            process.args, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+        )
     _wait_for_brokers(bootstrap, processes)
 
 

@@ -19,7 +19,13 @@ import pytest
 from streamlog.backends.connecting import connect
 from streamlog.client.cluster.internals import backend_of
 from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
-from streamlog.errors import GroupIdNotFoundError, IllegalStateError, StreamlogError, StreamlogTimeoutError, UnsupportedOperationError
+from streamlog.errors import (
+    GroupIdNotFoundError,
+    IllegalStateError,
+    StreamlogError,
+    StreamlogTimeoutError,
+    UnsupportedOperationError,
+)
 from streamlog.errors.wording import plural
 from streamlog.runtime import call_all
 from streamlog.testing.moving_clock import MovingClock

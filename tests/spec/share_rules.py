@@ -67,7 +67,11 @@ class Member:
     def __init__(self, world):
         self.client = world.enter_context(WireClient(world.address()))
         member_id = base64.urlsafe_b64encode(os.urandom(16)).decode().rstrip("=")
-        self.ids, self.member_epoch, self.session_epoch = {"group_id": world.name, "member_id": member_id}, 0, -1
+        self.ids, self.member_epoch, self.session_epoch = (
+            {"group_id": world.name, "member_id": member_id},
+            0,
+            -1,
+        )
         until(lambda: self._is_assigned(world.name))
 
     def _is_assigned(self, topic):
@@ -83,13 +87,21 @@ class Member:
         self.session_epoch += 1
         partitions = [{"partition_index": 1, "acknowledgement_batches": batches}]
         topics = [{"topic_id": self.topic_id, "partitions": partitions}]
-        response = self.client.call(api, 1, **self.ids, share_session_epoch=self.session_epoch, topics=topics, **fields)
+        response = self.client.call(
+            api, 1, **self.ids, share_session_epoch=self.session_epoch, topics=topics, **fields
+        )
         assert response["error_code"] == 0
         return [partition for topic in response["responses"] for partition in topic["partitions"]]
 
     def fetch(self):
         """Wait for records, and return their delivery counts by offset."""
-        limits = {"max_wait_ms": 100, "min_bytes": 1, "max_bytes": 1 << 20, "max_records": 500, "batch_size": 500}
+        limits = {
+            "max_wait_ms": 100,
+            "min_bytes": 1,
+            "max_bytes": 1 << 20,
+            "max_records": 500,
+            "batch_size": 500,
+        }
         found = {}
 
         def fetch_once():
@@ -212,8 +224,7 @@ def raw_groups_shrink_until_the_limit(world):
         deliveries.update(list(held))
         assert max(held.values()) < 5 or len(held) == 1
         sizes += [len(held)] * (0 in held)
-        for offset in held:
-            assert a.acknowledge(offset, offset, RELEASE) == 0
+        assert a.acknowledge(min(held), max(held), RELEASE) == 0
     assert sizes == [16, 16, 16, 8, 1]
     world.check_start(16)
 

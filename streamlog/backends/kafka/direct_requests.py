@@ -101,10 +101,14 @@ class DirectRequests:
         protocol, broker = str(self._option("security.protocol")).upper(), f"{address[0]}:{address[1]}"
         try:
             with ExitStack() as stack:
-                link = stack.enter_context(socket.create_connection(address, self._connection.request_seconds / 3))
+                link = stack.enter_context(
+                    socket.create_connection(address, self._connection.request_seconds / 3)
+                )
                 if protocol.endswith("SSL"):
                     link = stack.enter_context(self._tls().wrap_socket(link, server_hostname=address[0]))
-                served = {one["api_key"]: one["max_version"] for one in _send(link, "ApiVersions", 0)["api_keys"]}
+                served = {
+                    one["api_key"]: one["max_version"] for one in _send(link, "ApiVersions", 0)["api_keys"]
+                }
                 if served.get(_key_of(api), -1) < version:
                     raise UnsupportedOperationError(
                         f"the broker at {broker} lacks {api} version {version}; share groups need Apache Kafka 4.4"
@@ -152,7 +156,9 @@ class DirectRequests:
         elif mechanism == "OAUTHBEARER" and (oauth_cb := self._option("oauth_cb")):
             token, _, *rest = oauth_cb(self._option("sasl.oauthbearer.config"))
             pairs = {"auth": f"Bearer {token}", **(rest[1] if len(rest) > 1 else {})}
-            if problem := step("n,,\1" + "".join(f"{name}={value}\1" for name, value in pairs.items()) + "\1"):
+            if problem := step(
+                "n,,\1" + "".join(f"{name}={value}\1" for name, value in pairs.items()) + "\1"
+            ):
                 raise SaslAuthenticationError(f"the broker rejected the token of oauth_cb: {problem}")
         else:
             _unsupported(f"this configuration of {mechanism}")

@@ -45,7 +45,11 @@ def wait_until(connection: Connection, condition: Callable[[], bool], timeout_ms
 
 
 def wait_for_options(
-    connection: Connection, topic: str, is_current: Callable[[dict[str, Any] | None], bool], timeout_ms: int, kind: str = "TOPIC"
+    connection: Connection,
+    topic: str,
+    is_current: Callable[[dict[str, Any] | None], bool],
+    timeout_ms: int,
+    kind: str = "TOPIC",
 ) -> bool:
     """Wait until each broker reports the expected topic options. Return False if one lags for too long.
 

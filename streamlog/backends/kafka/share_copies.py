@@ -62,6 +62,8 @@ def enqueue_again(cluster: Cluster, group_id: str, jobs: list[Job]) -> None:
         sends = []
         for job in jobs:
             headers = _headers(group_id, job, job.delivery_count - 1)
-            sends.append(producer.send(job.topic, job.value, job.key, headers=headers, partition=job.partition))
+            sends.append(
+                producer.send(job.topic, job.value, job.key, headers=headers, partition=job.partition)
+            )
     for sent in sends:
         sent.result()

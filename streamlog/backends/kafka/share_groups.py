@@ -63,13 +63,19 @@ class KafkaShareGroups:
         return self._connection.configs("GROUP", group_id)
 
     def _own_options(self, group_id: str) -> dict[str, str]:
-        return {name: one.value for name, one in self._options(group_id).items() if one.source == GROUP_SOURCE}
+        return {
+            name: one.value for name, one in self._options(group_id).items() if one.source == GROUP_SOURCE
+        }
 
     def config(self, group_id: str) -> ShareGroupConfig:
         options = self._options(group_id)
         names = options.keys() & ShareGroupConfig.DOTTED.values()
-        config = ShareGroupConfig().with_stored({name: options[name].value for name in names if options[name].value})
-        return replace(config, delivery_count_limit=max(1, config.delivery_count_limit - bool(config.dead_letters)))
+        config = ShareGroupConfig().with_stored(
+            {name: options[name].value for name in names if options[name].value}
+        )
+        return replace(
+            config, delivery_count_limit=max(1, config.delivery_count_limit - bool(config.dead_letters))
+        )
 
     def declare(
         self,
@@ -80,7 +86,8 @@ class KafkaShareGroups:
     ) -> None:
         if group_id in self._connection.coordinator.names():
             raise GroupIdNotFoundError(
-                f"{group_id!r} is a consumer group, and on Kafka a share group needs another name", group_id=group_id
+                f"{group_id!r} is a consumer group, and on Kafka a share group needs another name",
+                group_id=group_id,
             )
         before = self.config(group_id)
         own = self._own_options(group_id)
@@ -121,9 +128,11 @@ class KafkaShareGroups:
     def delete(self, group_id: str) -> None:
         own = self._own_options(group_id)
         if group_id in self._connection.coordinator.names():
-            raise GroupIdNotFoundError(f"{group_id!r} is a consumer group, not a share group", group_id=group_id)
+            raise GroupIdNotFoundError(
+                f"{group_id!r} is a consumer group, not a share group", group_id=group_id
+            )
         try:
-            self._connection.call_group(group_id, DeleteGroup(0))
+            self._connection.call_group(group_id, DeleteGroup(token=0))
         except GroupIdNotFoundError:
             if not own:  # until its first member joins, a group consists only of options
                 raise

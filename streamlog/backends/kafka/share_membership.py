@@ -68,7 +68,9 @@ class KafkaShareMembership:
         delivery.rejected += sorted(unheld)
         for job, outcome, delay_ms in outcomes:
             if outcome == RENEW:
-                delivery.error = UnsupportedOperationError(f"'renew' is not supported on Kafka: {_NO_RENEWAL}")
+                delivery.error = UnsupportedOperationError(
+                    f"'renew' is not supported on Kafka: {_NO_RENEWAL}"
+                )
             elif (job.topic, job.partition) not in unheld and (held := self._held.pop(place_of(job), None)):
                 try:
                     self._apply(held, outcome, delay_ms, delivery)
@@ -121,7 +123,9 @@ class KafkaShareMembership:
             # A redelivered job may have killed a worker. Workers take such jobs one at a time, and from alternate
             # ends, so that the jobs on both sides of the bad one are accepted before they reach the limit.
             is_suspect = self._is_worker and first.is_redelivered
-            held = pool.ready.pop() if is_suspect and first.job.delivery_count % 2 == 0 else pool.ready.popleft()
+            held = (
+                pool.ready.pop() if is_suspect and first.job.delivery_count % 2 == 0 else pool.ready.popleft()
+            )
             if pool.is_expired(held) or place_of(held.job) in self._held:
                 pool.finish(held, RELEASE)
             elif held.job.delivery_count > limit:

@@ -81,7 +81,12 @@ class SharePool:
     """The clients and the jobs of one or more members."""
 
     def __init__(
-        self, cluster: Cluster, connection: Connection, group_id: str, topics: tuple[str, ...], config: ShareGroupConfig
+        self,
+        cluster: Cluster,
+        connection: Connection,
+        group_id: str,
+        topics: tuple[str, ...],
+        config: ShareGroupConfig,
     ) -> None:
         self.group_id, self.topics, self.config, self.runtime = group_id, topics, config, connection.runtime
         self.lock = self.runtime.lock()
@@ -98,6 +103,13 @@ class SharePool:
         self._uncompacted: set[str] = set()
         self._service = Service(self.runtime, "streamlog-share", self._check)
         self._stop_retries = retries_of(cluster, group_id).start()
+        if config.auto_offset_reset != "earliest":
+            self.log.warn(
+                "offset resets",
+                "Kafka applies auto_offset_reset=%r again whenever the group restarts, and so can skip jobs, "
+                "until a job of the partition is acknowledged",
+                config.auto_offset_reset,
+            )
 
     @property
     def is_idle(self) -> bool:
@@ -114,7 +126,7 @@ class SharePool:
             return
         options = {
             "check.crcs": True,
-"client.id": self.client_id,
+            "client.id": self.client_id,
             "fetch.wait.max.ms": FETCH_WAIT_MS,
             "group.id": self.group_id,
             "max.poll.interval.ms": 86_400_000,  # the maximum, since the locks already limit a slow member
@@ -195,7 +207,9 @@ class SharePool:
             for partition, failure in results.items():
                 if failure is not None:
                     tp = TopicPartition(partition.topic, partition.partition)
-                    errors[tp] = self._connection.translated(failure, f"jobs of {tp} could not be acknowledged")
+                    errors[tp] = self._connection.translated(
+                        failure, f"jobs of {tp} could not be acknowledged"
+                    )
         return errors
 
     def _check_uncompacted(self, jobs: Iterable[Job]) -> None:
@@ -277,4 +291,6 @@ class SharePool:
 
 
 def _share_consumer(options: dict[str, Any]) -> Any:
-    return confluent_kafka.ShareConsumer({name: options[name] for name in options if name not in _INAPPLICABLE})
+    return confluent_kafka.ShareConsumer(
+        {name: options[name] for name in options if name not in _INAPPLICABLE}
+    )

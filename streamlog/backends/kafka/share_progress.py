@@ -35,8 +35,8 @@ class Backlog(msgspec.Struct, frozen=True):
     start: int
     end: int
     lag: int
-    finished: int
-    """An upper bound on the number of finished ones."""
+    finished: int | None
+    """The number of finished ones, or None if Kafka has not stored any progress yet."""
 
 
 class ShareProgress:
@@ -59,24 +59,31 @@ class ShareProgress:
 
     def members(self) -> list[Any]:
         try:
-            return list(self._ask(self._group_id, "ShareGroupDescribe", 1, group_ids=[self._group_id])["members"])
+            return list(
+                self._ask(self._group_id, "ShareGroupDescribe", 1, group_ids=[self._group_id])["members"]
+            )
         except GroupIdNotFoundError:
             return []
 
     def _views(self, topics: Iterable[str]) -> dict[TopicPartition, ReplicaState]:
         with self._connection.together():
             images = filter(None, (find_topic(self._cluster, topic) for topic in topics))
-            tps = [TopicPartition(one.name, number) for one in images for number in range(len(one.partitions))]
+            tps = [
+                TopicPartition(one.name, number) for one in images for number in range(len(one.partitions))
+            ]
             return {tp: self._connection.view(tp) for tp in tps}
 
     def backlogs(self, topics: Iterable[str]) -> dict[TopicPartition, Backlog]:
         found = {}
-        views, stored = self._views(topics), self.stored()  # in this order, no lag means that `end` is reached
+        views, stored = (
+            self._views(topics),
+            self.stored(),
+        )  # in this order, no lag means that `end` is reached
         for tp, view in views.items():
             (first, lag), end = stored.get(tp, (-1, -1)), view.high_watermark
             start = end if lag == 0 else min(end, max(first, view.log_start_offset))
             if lag < 0:
-                found[tp] = Backlog(start, end, end - start, 0)
+                found[tp] = Backlog(start, end, end - start, None)
             else:
                 found[tp] = Backlog(start, end, min(lag, end - start), max(0, end - first - lag))
         return found
@@ -102,18 +109,25 @@ class ShareProgress:
             for topic in member["assignment"]["topic_partitions"]
             for number in topic["partitions"]
         }
-        is_alone = len(members) <= pool.members and all(member["client_id"] == pool.client_id for member in members)
+        is_alone = len(members) <= pool.members and all(
+            member["client_id"] == pool.client_id for member in members
+        )
         state = (lagging, is_alone, pool.acquired)
         if state != self._state or not assigned.issuperset(lagging):
             self._state, self._state_ms = state, now_ms
         if now_ms - self._state_ms < QUIET_MS + (0 if is_alone else pool.config.record_lock_duration_ms):
             return False
         self._state_ms = now_ms
-        retries_of(self._cluster, self._group_id).move_due(self._connection.request_ms)
         for tp, backlog in lagging.items():
-            with self._cluster.consumer(isolation_level=pool.config.isolation_level, stop_at_end=True) as reader:
+            if self._connection.view(tp).last_stable_offset < backlog.end:
+                return False  # an open transaction may hide a copy
+            if backlog.finished is None and pool.config.auto_offset_reset != "earliest":
+                continue  # the records may precede the group's start
+            with self._cluster.consumer(
+                isolation_level=pool.config.isolation_level, stop_at_end=True
+            ) as reader:
                 reader.assign([tp])
                 reader.seek(tp, backlog.start)
-                if next(islice(reader, backlog.finished, None), None) is not None:
+                if next(islice(reader, backlog.finished or 0, None), None) is not None:
                     return False
         return True

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -14,6 +15,7 @@ import pytest
 pytest.importorskip("confluent_kafka", minversion="2.16")
 
 import streamlog
+import streamlog.aio
 from benchmarks.kafka_brokers import kafka_brokers, restart_brokers
 from streamlog import errors
 from tests.integration.kafka.broker import LIGHT, PASSWORDS
@@ -39,9 +41,20 @@ def test_rule_for_a_broker_failure(tmp_path):
     with (
         kafka_brokers(tmp_path, 1, LIGHT, processes) as address,
         streamlog.connect(f"kafka://{address}") as cluster,
-        World(cluster, "jobs", lambda: address, time.sleep, lambda: restart_brokers(address, processes)) as world,
+        World(
+            cluster, "jobs", lambda: address, time.sleep, lambda: restart_brokers(address, processes)
+        ) as world,
     ):
         raw_broker_failure(world)
+
+        def handle(job):
+            seen.append(job.value)
+            if len(seen) == 3:
+                world.restart()
+
+        seen = []
+        World(cluster, "running", None, None, None).queue(6).run(handle, stop_at_end=True)
+        assert set(seen) == set(range(6))
 
 
 def test_run_with_backoff_dead_letters_and_scheduled_jobs(world):
@@ -54,7 +67,9 @@ def test_run_with_backoff_dead_letters_and_scheduled_jobs(world):
         if job.value == 7 or (job.value == 8 and job.delivery_count < 3):
             raise ValueError("no route")
 
-    jobs.run(handle, workers=4, backoff=0.5, stop_at_end=True)  # the first delay is held, the others are copies
+    jobs.run(
+        handle, workers=4, backoff=0.5, stop_at_end=True
+    )  # the first delay is held, the others are copies
     firsts = [(number, 1) for number in range(21)]
     assert counts(seen) == sorted([*firsts, (7, 2), (7, 3), (7, 4), (8, 2), (8, 3)])
     assert len({(job.timestamp, job.headers) for job in seen if job.value == 7}) == 1
@@ -77,6 +92,33 @@ def test_jobs_that_wait_longer_than_their_lock_lose_no_attempt(world):
     assert counts(seen) == [(number, 1) for number in range(12)]
 
 
+def test_handler_that_outlasts_its_lock_is_reported(world, caplog):
+    def handle(job):
+        seen.append(job)
+        until(lambda: "cannot renew" in caplog.text)
+        world.pass_time(0.5)
+
+    seen = []
+    world.queue(1, record_lock_duration_ms=SHORT_LOCK_MS).run(handle, stop_at_end=True)
+    assert counts(seen) == [(0, 1), (0, 2)]
+
+
+def test_asyncio(world, url):
+    async def handle(job):
+        seen.append(job)
+        assert job.value or job.delivery_count > 1
+
+    async def main():
+        async with streamlog.aio.connect(url) as cluster:
+            jobs = cluster.share_group(world.name, world.name, value_deserializer="json")
+            await jobs.run(handle, workers=3, backoff=0.1, stop_at_end=True)
+
+    seen = []
+    world.queue(2)
+    asyncio.run(main())
+    assert counts(seen) == [(0, 1), (0, 2), (1, 1)]
+
+
 def test_job_that_kills_its_worker_dies_alone(world, url):
     world.queue(9, dead_letters=world.dead, record_lock_duration_ms=SHORT_LOCK_MS)
     program = (
@@ -89,7 +131,13 @@ def test_job_that_kills_its_worker_dies_alone(world, url):
         with WireClient(world.address()) as client:  # instead of waiting 45 s for the session to expire
             [group] = client.call("ShareGroupDescribe", 1, group_ids=[world.name])["groups"]
             for member in group["members"]:
-                client.call("ShareGroupHeartbeat", 1, group_id=world.name, member_id=member["member_id"], member_epoch=-1)
+                client.call(
+                    "ShareGroupHeartbeat",
+                    1,
+                    group_id=world.name,
+                    member_id=member["member_id"],
+                    member_epoch=-1,
+                )
     assert (codes, world.letters()) == ([9] * 5 + [0], [4])
 
 
@@ -105,24 +153,26 @@ def test_unsupported_acknowledgements_raise_and_keep_the_job(world):
     assert world.rest() == [(0, 2)]
 
 
+def test_latest_skips_existing_jobs_with_a_warning(world, caplog):
+    world.queue(2, auto_offset_reset="latest")
+    assert world.rest() == [] and "can skip jobs" in caplog.text
+
+
 def test_options_status_and_deletion(world):
     cluster, name = world.cluster, world.name
-    with cluster.producer() as producer:
-        world.send(producer, [9])
-    jobs = world.queue(0, dead_letters=world.dead, auto_offset_reset="latest")
-    assert world.rest() == []
-    world.queue(3)
+    jobs = world.queue(3, dead_letters=world.dead)
     assert (jobs.config.delivery_count_limit, jobs.config.isolation_level) == (5, "read_committed")
     with pytest.raises(errors.ConfigError, match=r"delivery_count_limit \+ 1"):
         cluster.share_group(name, delivery_count_limit=10)
     assert cluster.share_group(name, dead_letters=None).config.delivery_count_limit == 5
     assert name in cluster.share_groups and name not in cluster.groups
-    assert (jobs.offsets(), jobs.status().waiting) == ({(name, 0): 0, (name, 1): 1}, 3)
     with world.consumer() as consumer:
         consumer.acknowledge(consumer.poll(30), "release", delay="1h")
         assert (jobs.status().waiting, jobs.status().delayed, jobs.status().members) == (0, 3, 1)
         with pytest.raises(errors.NonEmptyGroupError):
             jobs.delete()
+    world.queue(2)
+    assert jobs.status().waiting == 2
     until(lambda: not jobs.status().members)
     jobs.delete()
     assert (name in cluster.share_groups, jobs.config.dead_letters, jobs.status().delayed) == (False, None, 0)
@@ -140,11 +190,15 @@ def test_consumer_group_of_the_same_name_is_left_alone(world):
 @pytest.mark.parametrize("mechanism", ["PLAIN", "OAUTHBEARER"])
 def test_queue_with_authentication(world, guarded_url, mechanism):
     claims = json.dumps({"sub": "alice", "exp": (expiry := time.time() + 3600)}).encode()
-    token = "".join(urlsafe_b64encode(part).decode().rstrip("=") + "." for part in (b'{"alg":"none"}', claims))
+    token = "".join(
+        urlsafe_b64encode(part).decode().rstrip("=") + "." for part in (b'{"alg":"none"}', claims)
+    )
     options = {
         "PLAIN": {"sasl_username": "alice", "sasl_password": PASSWORDS["alice"]},
         "OAUTHBEARER": {"oauth_cb": lambda _: (token, expiry)},
     }[mechanism]
-    with streamlog.connect(guarded_url, security_protocol="SASL_PLAINTEXT", sasl_mechanism=mechanism, **options) as world.cluster:
+    with streamlog.connect(
+        guarded_url, security_protocol="SASL_PLAINTEXT", sasl_mechanism=mechanism, **options
+    ) as world.cluster:
         world.queue(1)
         assert world.rest() == [(0, 1)]
