@@ -95,7 +95,7 @@ def test_raised_errors_are_listed_apart_from_kafka_only_errors() -> None:
         "CommitFailedError",
     ):
         assert f'<a id="{name}">' in raised, name
-    assert '<a id="ShareSessionNotFoundError">' in reserved
+    assert '<a id="RecordListTooLargeError">' in reserved
 
 
 def test_every_error_that_is_raised_has_its_advice() -> None:
