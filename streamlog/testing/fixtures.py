@@ -21,6 +21,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import closed_with
 from streamlog.client.cluster.queue_reports import COUNTS, queue_names, queue_reports
 from streamlog.client.cluster.registry import registry
 from streamlog.client.cluster.schemas import remote_registry, with_registry
@@ -165,10 +166,7 @@ class Leaks:
             if not (engine_of(consumer).is_dropped or engine_of(consumer).is_internal)
         ]
         unclosed += cluster._consumers.never_closed
-        owners = [
-            getattr(close, "__self__", None) for close in cluster._called_before_closing.copy().values()
-        ]
-        unclosed += [repr(owner) for owner in owners if isinstance(owner, ShareConsumer)]
+        unclosed += [repr(owner) for owner in closed_with(cluster) if isinstance(owner, ShareConsumer)]
         lines = [
             f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed
         ]

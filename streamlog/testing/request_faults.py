@@ -493,6 +493,8 @@ def api_and_topics(request: object) -> tuple[str, frozenset[str]]:
         offsets = getattr(request.event, "offsets", ())
         return (name if name in GROUP_APIS else ""), frozenset([topic for topic, _ in offsets])
     if isinstance(request, api.ShareRequest) and isinstance(event := request.event, ShareFetch):
+        if event.member is None:  # from the listener, which has applied the rules
+            return "", frozenset()
         if event.acknowledgements or event.renews or event.leaves:
             return "ShareAcknowledge", frozenset([given.partition[0] for given in event.acknowledgements])
         return "ShareFetch", frozenset([log.partition[0] for log in event.ranges])

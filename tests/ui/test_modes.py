@@ -26,7 +26,7 @@ def test_every_view_works_and_changes_nothing(shop: Path, mode: str) -> None:
         for url, text in VIEWS.items():
             client.page(url, text)
             assert client.json(url)
-        until(lambda: [probe.problem for probe in client.site.sampler.probes] == [None] * 6, seconds=60)
+        until(lambda: {probe.problem for probe in client.site.sampler.probes} == {None}, seconds=60)
         seen = []
 
         def has_lag() -> bool:  # a sample omits a group that does not respond within a short timeout

@@ -70,7 +70,9 @@ class LocalShareMembership:
             self._send(self._unanswered, delivery)
         is_fetch = bool(records_max) or not (outcomes or renews)
         while True:
-            ranges = self._ranges(self._is_worker and bool(outcomes)) if is_fetch and not delivery.jobs else []
+            ranges = (
+                self._ranges(self._is_worker and bool(outcomes)) if is_fetch and not delivery.jobs else []
+            )
             reply = self._send(self._request(ranges, records_max, renews=renews), delivery)
             if is_fetch:
                 self._next_due_ms = reply.next_due_ms

@@ -16,7 +16,8 @@ from streamlog.client.cluster.queue_reports import COUNTS, QueueReport, queue_na
 
 FIGURES: Final = (
     "Waiting jobs could start now, and running ones are held by a consumer. Delayed jobs are scheduled for\n"
-    "later or wait for a retry. Dead jobs are all that were ever rejected or reached the delivery limit."
+    "later or wait for a retry. Dead jobs are all that were ever rejected or reached the delivery limit.\n"
+    "Kafka does not report running and dead jobs, and counts running ones as waiting."
 )
 
 

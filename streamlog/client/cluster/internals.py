@@ -116,6 +116,12 @@ def before_closing(cluster: Cluster, call: Callable[[], None]) -> Callable[[], N
     return lambda: cluster._called_before_closing.pop(key, None) and None
 
 
+def closed_with(cluster: Cluster) -> list[object]:
+    """Return the objects that have registered a method with `before_closing`."""
+    calls = cluster._called_before_closing.copy().values()
+    return [call.__self__ for call in calls if hasattr(call, "__self__")]
+
+
 def component_of(cluster: Cluster, key: object, create: Callable[[Cluster], ComponentT]) -> ComponentT:
     """Return the cluster's object for `key`, whose `close` method runs like a `before_closing` callback.
 
