@@ -1,4 +1,4 @@
-"""The models and topics that the web service and the billing worker share.
+"""The models and topics that the web service and the workers share.
 
 Every process that imports this module opens the same directory. There is no server to start.
 """
@@ -23,4 +23,4 @@ class Invoice(BaseModel):
 
 cluster = streamlog.open(os.environ.get("SHOP_DATA", "shop-data"), shared=True)
 cluster.create_topic("orders", partitions=4, retention_ms=-1, exist_ok=True)
-cluster.create_topic("invoices", partitions=4, cleanup_policy="compact", exist_ok=True)
+cluster.create_topic("invoices", partitions=4, exist_ok=True)

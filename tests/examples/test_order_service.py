@@ -126,6 +126,8 @@ def test_totals_and_invoices_are_right_although_workers_are_killed(server, tmp_p
         assert request(port, "GET", "/sold") == (200, {})
         assert request(port, "PUT", "/orders/x", {"product": "tea", "quantity": 0, "card": ""})[0] == 422
         billing = stack.enter_context(running(folder, "python billing.py", prefix))
+        mails = stack.enter_context(open(folder / "mails", "w"))
+        stack.enter_context(running(folder, "python mailer.py", prefix, stdout=mails))
 
         for number, (order_id, order) in enumerate(orders.items(), 1):
             assert request(port, "PUT", f"/orders/{order_id}", order)[0] == 202
@@ -152,18 +154,21 @@ def test_totals_and_invoices_are_right_although_workers_are_killed(server, tmp_p
         assert [request(port, "GET", "/sold") for _ in range(10)] == [(200, sold)] * 10
 
         with streamlog.open(folder / "data", mode="r") as cluster:
-            group = cluster.share_group("billing", ["orders"])
-            ends = {part.topic_partition: part.high_watermark for part in cluster.topic("orders")}
-            until(lambda: group.offsets() == ends, "the orders were not billed", seconds=SECONDS)
+            group = cluster.consumer_group("billing", ["orders"])
+            until(lambda: not any(group.lag().values()), "the orders were not billed", seconds=SECONDS)
             stored = Counter(record.key.decode() for record in committed(cluster, "orders"))
             invoices = [json.loads(record.value) for record in committed(cluster, "invoices")]
             dead = Counter(record.key.decode() for record in committed(cluster, "orders.dead"))
+        expected = {f"mailed the invoice for order {invoice['order_id']}" for invoice in invoices}
+        until(lambda: set((folder / "mails").read_text().splitlines()) == expected, seconds=SECONDS)
 
     declined = {order_id for order_id, order in orders.items() if order["card"] == "declined"}
     assert stored.keys() == orders.keys() and declined
-    assert dead.keys() == declined
-    assert {(one["order_id"], one["cents"]) for one in invoices} == {
-        (order_id, order["quantity"] * 250) for order_id, order in orders.items() if order_id not in declined
+    assert dead == {order_id: stored[order_id] for order_id in declined}
+    assert Counter((one["order_id"], one["cents"]) for one in invoices) == {
+        (order_id, order["quantity"] * 250): stored[order_id]
+        for order_id, order in orders.items()
+        if order_id not in declined
     }
 
 
