@@ -121,7 +121,7 @@ class KafkaShareGroups:
             running=None,
             delayed=retries.count - retries.due_count,
             dead=None,
-            oldest_age=None,
+            oldest_age=progress.oldest_age(backlogs),
             members=len(progress.members()),
         )
 

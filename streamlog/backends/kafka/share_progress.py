@@ -6,6 +6,7 @@ Kafka reports the stored start offset, which is the one from before the last ack
 
 from __future__ import annotations
 
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
@@ -14,7 +15,7 @@ import msgspec
 from streamlog.backends.kafka.direct_requests import DirectRequests
 from streamlog.backends.kafka.share_copies import retries_of
 from streamlog.client.scheduling.index import find_topic
-from streamlog.errors import GroupIdNotFoundError
+from streamlog.errors import GroupIdNotFoundError, OffsetOutOfRangeError, TopicAuthorizationError
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
@@ -87,6 +88,18 @@ class ShareProgress:
             else:
                 found[tp] = Backlog(start, end, min(lag, end - start), max(0, end - first - lag))
         return found
+
+    def oldest_age(self, backlogs: dict[TopicPartition, Backlog]) -> float | None:
+        """Return the age that the oldest job has if jobs finish in order. The one at `start` may be finished."""
+        connection, timestamps = self._connection, []
+        for tp, backlog in backlogs.items():
+            if backlog.lag:
+                with suppress(OffsetOutOfRangeError, TopicAuthorizationError):
+                    _, batches = connection.reader.read(
+                        connection.any_replica(*tp), backlog.end - backlog.lag, 1
+                    )
+                    timestamps += [batch.found[0].timestamp for batch in batches if batch.found]
+        return max(0, connection.runtime.clock.wall_ms() - min(timestamps)) / 1000 if timestamps else None
 
     def is_empty(self, pool: SharePool) -> bool:
         """Return whether the topics of an idle pool have no unfinished job, and no retry is scheduled."""

@@ -51,7 +51,8 @@ def test_direct_requests_use_the_security_options(embedded, tmp_path, mechanism)
 def test_old_client_library_is_named(embedded, monkeypatch):
     monkeypatch.delattr(confluent_kafka, "ShareConsumer", raising=False)
     with streamlog.connect(f"kafka://{embedded.listen().bootstrap_servers}") as cluster:
-        with pytest.raises(errors.UnsupportedOperationError, match="confluent-kafka>=2.16"):
+        assert cluster.share_groups == []
+        with pytest.raises(errors.UnsupportedOperationError, match=r"confluent-kafka>=2.16"):
             cluster.share_group("workers", "jobs").consumer()
 
 

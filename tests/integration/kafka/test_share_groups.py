@@ -171,8 +171,10 @@ def test_options_status_and_deletion(world):
         assert (jobs.status().waiting, jobs.status().delayed, jobs.status().members) == (0, 3, 1)
         with pytest.raises(errors.NonEmptyGroupError):
             jobs.delete()
-    world.queue(2)
-    assert jobs.status().waiting == 2
+    assert jobs.status().oldest_age is None
+    with cluster.producer() as producer:
+        producer.send(name, b"3", partition=1, timestamp=int(time.time() - 86_400) * 1000)
+    assert (jobs.status().waiting, jobs.status().oldest_age // 3600) == (1, 24)
     until(lambda: not jobs.status().members)
     jobs.delete()
     assert (name in cluster.share_groups, jobs.config.dead_letters, jobs.status().delayed) == (False, None, 0)
