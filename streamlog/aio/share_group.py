@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar, cast
 
@@ -195,3 +195,11 @@ class _Worker(QueueWorker):
         if self._uses_registry:
             return await self._call(partial(self._engine.deserialized, job))
         return self._engine.deserialized(job)
+
+    async def _is_own_cancellation(self, failure: BaseException) -> bool:
+        if not isinstance(failure, asyncio.CancelledError):
+            return False
+        with suppress(asyncio.CancelledError):
+            await asyncio.sleep(0)  # if all tasks were cancelled together, the run notices it meanwhile
+            return not self._run.is_stopping
+        return False

@@ -43,7 +43,7 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
     auto_offset_reset: Annotated[
         str,
         OFFSET_RESET,
-        'Where the group starts in a topic that is new to it. Kafka\'s default is "latest".',
+        'Where the group starts in a topic that is new to it. Kafka\'s default is "latest". "none" is rejected.',
     ] = "earliest"
     isolation_level: Annotated[
         str,

@@ -88,9 +88,7 @@ class QueueCheck:
 
             return self._is_soon(retries_of(self._cluster, name).status().next_due_ms)
         return any(
-            view.released
-            or view.running
-            or self._is_soon(view.next_due_ms)
+            view.released or view.running or self._is_soon(view.next_due_ms)
             for view in groups.describe(name).partitions.values()
         )
 

@@ -206,3 +206,16 @@ async def test_closing_the_cluster_ends_a_run():
     with suppress(ClosedError):
         await running
     assert "streamlog-locks" not in [thread.name for thread in threading.enumerate()]
+
+
+@in_loop
+async def test_handler_that_awaits_a_cancelled_task_fails_only_its_job():
+    async def handle(job):
+        if job.value == 0:
+            task = asyncio.ensure_future(asyncio.Event().wait())
+            task.cancel()
+            await task
+
+    async with queue(4) as (_, group):
+        report = await group.run(handle, backoff=0, stop_at_end=True)
+        assert (report.records, report.skipped) == (4, 1)

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 
 from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
 from streamlog.client.queues.backend import Delivery
+from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
 from streamlog.cluster.share_groups import call
 from streamlog.config.share_config import ShareGroupConfig
-from streamlog.core.share.share_events import GAP, RELEASE, RETURN, Acknowledgement, ShareFetch
+from streamlog.core.share.share_events import GAP, REJECT, RELEASE, RETURN, Acknowledgement, ShareFetch
 from streamlog.core.share.share_state import ShareMember
 from streamlog.errors import CorruptRecordError, OffsetOutOfRangeError, StreamlogError
 from streamlog.record import TopicPartition
@@ -57,6 +58,8 @@ class LocalShareMembership:
         self._sequence = self._fetches = self._ranges_until_ms = 0
         self._unanswered: ShareFetch | None = None
         self._unsent: list[Acknowledgement] = []
+        self._failed: dict[tuple[str, int, int], Job] = {}
+        """The failed jobs of the current exchange, whose records may no longer be readable for their letters."""
         self._topic_ids: dict[str, str] = {}
         """The topics as they were when jobs were last acquired from them."""
         self._ends: dict[tuple[TopicPartition, str], int] = {}
@@ -86,6 +89,7 @@ class LocalShareMembership:
 
     def _queue(self, outcomes: list[Outcome]) -> None:
         last = None
+        self._failed = {place_of(job): job for job, outcome, _ in outcomes if outcome in (RELEASE, REJECT)}
         for job, outcome, delay_ms in outcomes:
             if (
                 last is not None
@@ -157,6 +161,9 @@ class LocalShareMembership:
     def _read(self, acquired: Acquired, delivery: Delivery) -> None:
         """Add acquired records to the delivery, and queue acknowledgements for the other offsets."""
         tp, offset, log = acquired.partition, acquired.first, self._logs.logs.get(acquired.partition)
+        while acquired.cause and offset < acquired.end and (job := self._failed.get((*tp, offset))):
+            delivery.dead.append((job, acquired.cause))
+            offset += 1
         while log is not None and offset < acquired.end:
             self._topic_ids[tp.topic] = log.partition.topic_id
             try:
@@ -190,6 +197,8 @@ class LocalShareMembership:
                 delivery.dead += [(job, acquired.cause) for job in jobs]
             else:
                 delivery.jobs += jobs
+            if acquired.cause or count > 1:
+                delivery.compacted += end - offset - len(jobs)
             for present in [*(job.offset for job in jobs), end] if len(jobs) < end - offset else ():
                 if offset < present:
                     self._acknowledge(tp, offset, present, GAP)

@@ -27,6 +27,8 @@ class Delivery(msgspec.Struct):
     rejected: list[TopicPartition] = []
     """The partitions whose acknowledgements came too late."""
     missed: int = 0
+    compacted: int = 0
+    """The number of jobs that were delivered before, and are no longer in their log."""
     error: StreamlogError | None = None
     """Why other jobs could not be read."""
 

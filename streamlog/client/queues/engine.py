@@ -21,6 +21,7 @@ from streamlog.client.record_serdes import bound_deserializer, record_deserializ
 from streamlog.core.share.share_events import ACCEPT, RETURN
 from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
 from streamlog.errors.redacting import describe_error
+from streamlog.errors.wording import plural
 from streamlog.runtime import call_all
 from streamlog.runtime.limited_log import LimitedLog
 
@@ -125,6 +126,13 @@ class ShareEngine:
         self._is_woken = True
         self.membership.wake()
 
+    def take_wakeup(self) -> bool:
+        """Return whether `wakeup` has been called since this last returned True."""
+        if not self._is_woken:
+            return False
+        self._is_woken = False
+        return True
+
     def check_open(self) -> None:
         backend_of(self._cluster).check_usable()
         if self.closed:
@@ -137,8 +145,7 @@ class ShareEngine:
         deadline_ms = self.clock.monotonic_ms() + timeout_ms
         while True:
             self.exchange(0 if self.fetched else records_max)
-            if self._is_woken and timeout_ms and not self.fetched:
-                self._is_woken = False
+            if timeout_ms and not self.fetched and self.take_wakeup():
                 return False
             left_ms = deadline_ms - self.clock.monotonic_ms()
             if self.fetched or left_ms <= 0 or self.membership.at_end:
@@ -172,6 +179,10 @@ class ShareEngine:
             self.fetched_us, self._fetched_count = self.clock.monotonic_us(), len(delivery.jobs)
         self.fetched.extend(delivery.jobs)
         self.missed += delivery.missed
+        if delivery.compacted:
+            self.missed += delivery.compacted
+            message = "compaction removed %s that had failed, before a retry or dead letter"
+            self.log.warn("deleted jobs", message, plural(delivery.compacted, "job"))
         if delivery.dead:
             self._write_letters(
                 [(job, errors.get(place_of(job)) or JobFailedError(cause)) for job, cause in delivery.dead]

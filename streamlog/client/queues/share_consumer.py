@@ -43,9 +43,9 @@ class ShareConsumer:
         self.config = engine.config
         self._engine = engine
         self._on_close = on_close
-        self._delivered: dict[tuple[str, int, int], Job] = {}
-        """The jobs that the application has got and not acknowledged."""
-        self._renewed: dict[tuple[str, int, int], Job] = {}
+        self._delivered: dict[tuple[str, int, int], tuple[Job, Job]] = {}
+        """The jobs that the application has not acknowledged, as it got them and as they are stored."""
+        self._renewed: dict[tuple[str, int, int], tuple[Job, Job]] = {}
         self._current: Job | None = None
         """The job that an iterator has yielded. Only that iterator may accept it implicitly."""
 
@@ -120,6 +120,10 @@ class ShareConsumer:
         engine = self._engine
         self._finish_delivered()
         self._current = None
+        if engine.take_wakeup():
+            engine.return_fetched()
+            engine.exchange()
+            return None
         while (job := self._next(may_raise=True)) is None:
             if not engine.fetch(WAIT_MS, engine.paced_size()) or (self.at_end and not engine.fetched):
                 return None
@@ -130,8 +134,8 @@ class ShareConsumer:
         engine, job, self._current = self._engine, self._current, None
         if job is None or engine.closed:
             return
-        if self._delivered.pop(place_of(job), None) is not None:
-            engine.finish(job, RELEASE)
+        if (held := self._delivered.pop(place_of(job), None)) is not None:
+            engine.finish(held[1], RELEASE)
             engine.log.warn(
                 "released jobs", "%s is released, because its loop ended early", describe_job(job)
             )
@@ -156,7 +160,7 @@ class ShareConsumer:
             if may_raise:
                 raise
             return None
-        self._delivered[place_of(job)] = job
+        self._delivered[place_of(job)] = job, stored
         return job
 
     def _finish_delivered(self) -> None:
@@ -167,8 +171,8 @@ class ShareConsumer:
                 "acknowledgement_mode='explicit', call acknowledge() for every job before polling again"
             )
         delivered, self._delivered = self._delivered, {}
-        for job in delivered.values():
-            self._engine.finish(job, ACCEPT)
+        for _, stored in delivered.values():
+            self._engine.finish(stored, ACCEPT)
         if self._engine.is_overdue:  # other consumers may be idle, and the locks may even have expired
             self._engine.return_fetched()
 
@@ -202,9 +206,9 @@ class ShareConsumer:
         delay_ms, engine = 0 if delay is None else delay_ms_of(delay, "delay"), self._engine
         engine.exchange()  # so that a late outcome does not take the earlier implicit ones with it
         stays_implicit = outcome == "renew" and self.config.acknowledgement_mode == "implicit"
-        places = {place_of(given): given for given in jobs}
-        for place, given in places.items():
-            engine.finish(given, OUTCOMES[outcome], delay_ms)
+        places = {place_of(given): self._held(given) for given in jobs}
+        for place, (_, stored) in places.items():
+            engine.finish(stored, OUTCOMES[outcome], delay_ms)
             self._renewed.pop(place, None)
             if not stays_implicit:
                 self._delivered.pop(place, None)
@@ -212,18 +216,35 @@ class ShareConsumer:
         if outcome == "renew" and not stays_implicit:
             self._renewed |= places
 
+    def _held(self, job: Job) -> tuple[Job, Job]:
+        """Return a job with its stored form. Raise if this consumer holds a later delivery of its offset."""
+        place = place_of(job)
+        held = self._delivered.get(place)
+        if held is None and place not in map(place_of, self._engine.fetched):
+            held = self._renewed.get(place, (job, job))
+        if held is None or not (held[0] is job or held[0] == job):
+            raise InvalidRecordStateError(
+                f"the acknowledgement of {describe_job(job)} is too late: its offset has been delivered again",
+                topic=job.topic,
+                partition=job.partition,
+                offset=job.offset,
+            )
+        return held
+
     def commit(self) -> None:
         """In implicit mode, accept the jobs that were delivered, and wait until that is stored.
+
+        The current job of a loop is not accepted, because the loop's body may have failed.
 
         Raises:
             InvalidRecordStateError: The consumer no longer holds a job.
         """
-        if self.config.acknowledgement_mode == "implicit":
+        if self.config.acknowledgement_mode == "implicit" and self._current is None:
             self._finish_delivered()
         self._engine.exchange()
 
     def wakeup(self) -> None:
-        """End the current or next wait for jobs. Any thread may call this."""
+        """End a loop, or the current or next wait for jobs. Any thread may call this."""
         self._engine.wakeup()
 
     def close(self) -> None:
@@ -233,8 +254,7 @@ class ShareConsumer:
 
     def _release_delivered(self) -> None:
         """Release the jobs here rather than by leaving, so that this consumer writes their dead letters."""
-        engine, jobs = self._engine, [*(self._delivered | self._renewed).values()]
-        self._delivered, self._renewed = {}, {}
+        engine, jobs = self._engine, [job for job, _ in (self._renewed | self._delivered).values()]
         if jobs and not engine.closed:
             engine.log.warn("released jobs", "closing releases %s", plural(len(jobs), "unacknowledged job"))
             try:

@@ -73,6 +73,7 @@ class ShareGroup(HandlerGroup):
         super().__init__(backend_of(cluster), group_id)
         self._cluster, self._topics = cluster, names and tuple(dict.fromkeys(names))
         self._changes: dict[str, str | None] = {}
+        self._is_declared = False
         self._producer_options: dict[str, Any] = {}
         self._consumer_config = ShareConsumerConfig()
         for key, value in [*(config or {}).items(), *options.items()]:
@@ -133,6 +134,7 @@ class ShareGroup(HandlerGroup):
             GroupIdNotFoundError: The group does not exist.
         """
         self._groups.delete(self.group_id)
+        self._is_declared = False
         schedule_of(self._cluster, self.group_id).delete()
 
     # -- jobs ------------------------------------------------------------------------------------------------
@@ -166,6 +168,8 @@ class ShareGroup(HandlerGroup):
             UnknownTopicOrPartitionError: The topic or the partition does not exist.
         """
         self._subscription()
+        if not self._is_declared:
+            declare(self)
         schedule_of(self._cluster, self.group_id).add(
             topic,
             value,
@@ -287,11 +291,14 @@ def declare(group: ShareGroup) -> None:
     """Store a group's options and topics, and create its dead-letter topic."""
     cluster, topics = group._cluster, group._topics or ()
     backend_of(cluster).check_may_write("using a share group")
+    if group._is_declared and group.group_id in group._groups.names():
+        return  # the options may have been changed since
     dead_letters = group._changes.get(ShareGroupConfig.DOTTED["dead_letters"])
     if dead_letters is not None:
         check_letters_unread(f"share group {group.group_id!r}", topics, dead_letters)
         make_topic(cluster, dead_letters, sorted(set(topics).intersection(cluster.topics)))
     group._groups.declare(group.group_id, topics, group._changes, DEFAULTS)
+    group._is_declared = True
 
 
 def consumer_config_of(group: ShareGroup) -> ShareConsumerConfig:
@@ -316,11 +323,11 @@ def prepare_run(
 ) -> Callable[[], ShareConsumer]:
     """Declare the group, reconcile the policy with its options, and return a function that creates a worker."""
     dotted = options.pop("config", None)
+    options["stop_at_end"] = options["stop_at_end"] or group._consumer_config.stop_at_end
     parsed = group._consumer_config.replaced(options, dotted)
-    if policy.dead_letters is not None:
-        check_letters_unread(f"share group {group.group_id!r}", group._subscription(), policy.dead_letters)
-        group._changes |= ShareGroupConfig.stored_changes({"dead_letters": policy.dead_letters})
     declare(group)
+    if policy.dead_letters is not None:
+        open_group(group._cluster, group.group_id, group._topics, None, {"dead_letters": policy.dead_letters})
     config = group.config
     policy.dead_letters, limit = config.dead_letters, config.delivery_count_limit
     if limit <= policy.retries < INT32_MAX:

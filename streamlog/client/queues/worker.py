@@ -23,6 +23,7 @@ from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RETURN
 from streamlog.errors import (
     DeserializationError,
     InvalidRecordStateError,
+    JobFailedError,
     SchemaRegistryUnavailableError,
     StreamlogError,
 )
@@ -65,6 +66,10 @@ class QueueWorker:
 
     async def _deserialized(self, job: Job) -> Job:
         return self._engine.deserialized(job)
+
+    async def _is_own_cancellation(self, failure: BaseException) -> bool:
+        """Return whether a handler has raised CancelledError although its run was not cancelled."""
+        return False
 
     # -- the loop --------------------------------------------------------------------------------------------
 
@@ -142,7 +147,11 @@ class QueueWorker:
             return await self._after_error(job, error)
         except SystemExit as failure:  # the job ends its worker, so the attempt counts
             return RELEASE, 0, None, failure
-        except BaseException as failure:  # a cancellation
+        except BaseException as failure:
+            if await self._is_own_cancellation(failure):
+                return await self._after_error(
+                    job, JobFailedError("the handler awaited a task that was cancelled")
+                )
             return RETURN, 0, None, failure
         if result is not None:
             try:

@@ -11,6 +11,7 @@ import msgspec
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of, check_open, component_of
+from streamlog.client.retrying import retried
 from streamlog.client.scheduling.index import Index, find_topic, is_remote, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
 from streamlog.client.scheduling.stored import Summary, schedule_name, wall_us
@@ -132,6 +133,7 @@ class Schedule:
             self._runtime.waiter().wait(pause_ms)
             pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
 
+    @retried
     def status(self) -> ScheduleStatus:
         """Count the waiting jobs. The first call may read the whole topic, and later ones read the changes."""
 

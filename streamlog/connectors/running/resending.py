@@ -515,7 +515,11 @@ class _Destination:
         )
 
     def _warn_of_others(self, group_id: str | None) -> None:
-        others = [name for name in self._cluster.groups if name != group_id and self._is_read_by(name)]
+        readers = [*filter(self._is_read_by, self._cluster.groups), *self._reading_queues()]
+        if group_id is not None and readers.count(group_id) > 1:
+            message = "a consumer group and a share group are named %r, so both process the resent records"
+            Logger("streamlog.connectors").log(WARNING, message, group_id)
+        others = [name for name in readers if name != group_id]
         if len(others) <= (group_id is None):  # a sole reader is the group that failed
             return
         if group_id is None or self._is_compacted:
@@ -530,6 +534,13 @@ class _Destination:
         Logger("streamlog.connectors").log(
             WARNING, message, self._topic, ", ".join(map(repr, others)), effect
         )
+
+    def _reading_queues(self) -> list[str]:
+        cluster = self._cluster
+        try:
+            return [name for name in cluster.share_groups if self._topic in cluster.share_group(name).topics]
+        except StreamlogError:
+            return []  # an older Kafka cluster, or no permission
 
     def _is_read_by(self, group_id: str) -> bool:
         group = self._cluster.consumer_group(group_id)

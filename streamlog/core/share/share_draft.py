@@ -242,10 +242,15 @@ class ShareDraft:
             cause = f"{reason} at the delivery limit of {self.config.delivery_count_limit}"
         return Span(delay_ms and self.wall_ms + delay_ms, span.first, span.end, span.deliveries, False, cause)
 
-    def release_member(self, member_id: str) -> None:
-        self.change_held(
-            lambda span: self.released(span, "its consumer closed") if span.member_id == member_id else span
-        )
+    def release_member(self, request: events.ShareFetch) -> None:
+        """Release the records of a member that leaves. A worker has some only if its cluster is being closed."""
+
+        def change(span: Span) -> Span:
+            if span.member_id != request.member_id:
+                return span
+            return returned(span) if request.has_grace else self.released(span, "its consumer closed")
+
+        self.change_held(change)
 
     def held_in_process(self, incarnation: str) -> list[Span]:
         """Return the spans that a process is working on."""

@@ -141,7 +141,7 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         by_partition.setdefault(given.partition, []).append(given)
     rejected = tuple([tp for tp, own in by_partition.items() if not draft.acknowledge(request, own)])
     if request.leaves:
-        draft.release_member(member_id)
+        draft.release_member(request)
         if request.member is not None:
             draft.set_member(member_id, None)
         return events.ShareFetchReply([], rejected, draft.settings.options)

@@ -10,7 +10,9 @@ import pytest
 
 import streamlog
 from streamlog import errors
-from streamlog.testing import MovingClock
+from streamlog.client.scheduling.stored import schedule_name
+from streamlog.connectors import resend
+from streamlog.testing import MovingClock, Simulation
 from tests.waiting import until
 
 
@@ -62,8 +64,6 @@ def test_run_retries_writes_letters_and_takes_resent_jobs(cluster):
     assert attempts == dict.fromkeys(range(40), 1) | {7: 5, 8: 3}
     assert (report.records, report.skipped, letters(cluster)) == (40, 1, {b"7": "no route"})
     assert jobs.status() == streamlog.QueueStatus(0, 0, 0, 1, None, 0)
-    from streamlog.connectors import resend
-
     resend(cluster, "dead")
     again, others = [], []
     jobs.run(again.append, stop_at_end=True)
@@ -208,3 +208,68 @@ def test_jobs_behind_an_unreadable_one_are_not_returned_after_their_locks_expire
         clock.advance(31)
         assert cluster.share_group("workers", "jobs").run(id, stop_at_end=True).records == 5
         assert paused.poll(0) == []
+
+
+def test_commit_does_not_accept_the_job_of_a_wrapped_loop(cluster):
+    send(cluster, range(2))
+    with queue(cluster).consumer() as consumer:
+        numbered = enumerate(consumer)
+        next(numbered)
+        consumer.commit()
+    assert queue(cluster).status().waiting == 2
+
+
+def test_old_job_does_not_acknowledge_a_later_delivery(cluster):
+    send(cluster, [0])
+    with queue(cluster).consumer() as consumer:
+        [old] = consumer.poll()
+        consumer.acknowledge(old, "release")
+        [new] = consumer.poll()
+        with pytest.raises(errors.InvalidRecordStateError):
+            consumer.acknowledge(old)
+        consumer.acknowledge(new)
+
+
+def test_job_whose_record_is_deleted_meanwhile_gets_its_letter(cluster):
+    send(cluster, [0])
+
+    def fail(job):
+        cluster.topic("jobs")[0].delete_records(1)
+        cluster.create_topic("other")
+        raise ValueError("no route")
+
+    queue(cluster, stop_at_end=True).run(fail, retries=0, dead_letters="dead")
+    assert letters(cluster) == {b"0": "no route"}
+
+
+def test_wakeup_ends_a_loop_with_a_backlog(cluster):
+    send(cluster, range(10))
+    with queue(cluster).consumer() as consumer:
+        assert [consumer.wakeup() for _ in consumer] == [None]
+        assert queue(cluster).status().waiting == 9
+
+
+def test_handle_stores_its_options_again_only_for_a_deleted_group(cluster):
+    old, new = queue(cluster, delivery_count_limit=2), queue(cluster, delivery_count_limit=9)
+    old.consumer().close()
+    assert old.config.delivery_count_limit == 9
+    new.delete()
+    old.consumer().close()
+    assert old.config.delivery_count_limit == 2
+
+
+def test_resend_warns_of_a_consumer_group_with_the_same_name(cluster, caplog):
+    send(cluster, [0])
+    cluster.consumer_group("workers", "jobs").run(id, stop_at_end=True)
+    queue(cluster).run(lambda job: 1 / job.value, retries=0, dead_letters="dead", stop_at_end=True)
+    resend(cluster, "dead")
+    assert "both process the resent records" in caplog.text
+
+
+def test_status_of_scheduled_jobs_waits_for_a_new_leader():
+    with streamlog.open(":memory:", brokers=3, runtime=Simulation(1)) as cluster:
+        cluster.create_topic("jobs", partitions=2, replication_factor=3)
+        jobs = queue(cluster)
+        jobs.schedule("jobs", b"1", delay=3600)
+        cluster.brokers[cluster.topic(schedule_name("workers"))[0].leader].crash()
+        assert jobs.status().delayed == 1
