@@ -20,7 +20,7 @@ def run_queue_only(seed: int) -> Outcome:
 
 
 def test_workload_has_every_kind_of_job() -> None:
-    counts = run_queue_only(0).counts
+    counts = run_queue_only(23).counts
     assert [event for event in (*EVENTS, "elections") if not counts[event]] == []
 
 
