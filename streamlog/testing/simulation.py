@@ -471,3 +471,8 @@ def _guarded_sleep(seconds: SupportsIndex | float) -> None:
             seconds=seconds,
         )
     _real_sleep(seconds)
+
+
+def report_violation(simulation: Simulation, violation: BaseException) -> None:
+    """Fail a simulation from code whose exceptions would be caught, such as a handler."""
+    simulation._end_checks(violation)

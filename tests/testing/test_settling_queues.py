@@ -188,7 +188,8 @@ def test_retries_on_a_kafka_cluster(cluster: Cluster, kafka_bootstrap: str) -> N
 
     send(cluster)
     with connect(f"kafka://{kafka_bootstrap}") as remote:
-        with running(remote.share_group("mailers", "emails"), fail_once, backoff=2):
+        jobs = remote.share_group("mailers", "emails")
+        with running(jobs, fail_once, backoff=2):
             settle(remote, 60)
             assert len(finished) == 2
 

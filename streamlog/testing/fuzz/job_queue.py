@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import InvalidRecordStateError, StreamlogError
 from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
+from streamlog.testing.simulation import report_violation
 
 if TYPE_CHECKING:
     import random
@@ -162,7 +163,7 @@ class JobQueue:
             try:
                 handle(job)
             except AssertionError as violation:  # `run` would retry the job
-                self._simulation._end_checks(violation)
+                report_violation(self._simulation, violation)
 
         while not self._workload.is_finished:
             started_ms = self._simulation.now_ms
