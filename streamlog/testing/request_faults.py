@@ -497,7 +497,8 @@ def api_and_topics(request: object) -> tuple[str, frozenset[str]]:
             return "", frozenset()
         if event.acknowledgements or event.renews or event.leaves:
             return "ShareAcknowledge", frozenset([given.partition[0] for given in event.acknowledgements])
-        return "ShareFetch", frozenset([log.partition[0] for log in event.ranges])
+        if event.ranges or event.records_max:  # otherwise it only joins
+            return "ShareFetch", frozenset([log.partition[0] for log in event.ranges])
     if isinstance(request, api.TransactionRequest):
         partitions = getattr(request.event, "partitions", ())
         return IN_PROCESS.get(type(request.event), ""), frozenset([topic for topic, _ in partitions])

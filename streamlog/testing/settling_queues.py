@@ -18,7 +18,7 @@ from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import admin_of, backend_of, runtime_of
 from streamlog.client.cluster.queue_reports import call_within, queue_names
 from streamlog.client.scheduling.index import find_topic
-from streamlog.client.scheduling.stored import schedule_name
+from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.testing.observing import observing
@@ -69,14 +69,14 @@ class QueueCheck:
         group = self._cluster.share_group(name)
         with observing():
             status = group.status()
+        for topic in [schedule_name(name), *group.topics]:
+            if any(view.last_stable_offset < view.high_watermark for view in self._views(topic)):
+                return f"waits for an open transaction in topic {topic!r}"
         if status.waiting or status.running:
             running = f", {status.running} running" if status.running else ""
             return (
                 f"has {plural(status.waiting, 'waiting job')}{running} and {plural(status.members, 'member')}"
             )
-        for topic in [schedule_name(name), *group.topics]:
-            if any(view.last_stable_offset < view.high_watermark for view in self._views(topic)):
-                return f"waits for an open transaction in topic {topic!r}"
         if status.members and self._retries_soon(name):
             return "has a job that is about to be retried, or has just started"
         return ""

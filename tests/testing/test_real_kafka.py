@@ -8,7 +8,8 @@ import streamlog
 from streamlog.testing.real_kafka import parity, split_node_id
 from tests.testing.conftest import Run
 
-pytest.importorskip("confluent_kafka", reason="requires the 'kafka' extra: pip install -e '.[kafka]'")
+# Import the admin classes now, or pytester would import them again for each run.
+pytest.importorskip("confluent_kafka.admin", reason="requires the 'kafka' extra: pip install -e '.[kafka]'")
 pytest_plugins = ["pytester"]
 
 TESTS = """

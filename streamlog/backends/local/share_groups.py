@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.backends.local.share_logs import read_block
 from streamlog.backends.local.share_membership import LocalShareMembership
-from streamlog.broker.partitions.reading import end_for, settled_view_of
+from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.queues.job import QueueStatus
 from streamlog.client.retrying import retried
 from streamlog.cluster.cluster import BrokerCluster
@@ -129,13 +129,13 @@ class LocalShareGroups:
         start, offset = (
             max(view.log_start_offset, own) for own in (progress.start_offset, progress.next_offset)
         )
-        count, timestamp = progress.released, -1
+        count, timestamp = min(progress.released, offset - start), -1
         with suppress(OffsetOutOfRangeError):  # records were deleted just now
             unfinished = read_block(self._backend, partition, start, level, 1)[0] if start < offset else []
             records, offset = read_block(self._backend, partition, offset, level, COUNTED_BYTES)
             count += len(records)
             timestamp = (unfinished or records)[0].timestamp if unfinished or records else -1
-        return count + max(0, end_for(view, level) - offset), timestamp
+        return count + max(0, view.high_watermark - offset), timestamp
 
     def delete(self, group_id: str) -> None:
         call(self._brokers, group_id, events.DeleteShareGroup())
@@ -143,4 +143,8 @@ class LocalShareGroups:
     def join(
         self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
     ) -> LocalShareMembership:
-        return LocalShareMembership(self._brokers, group_id, topics, config, self.config(group_id), is_worker)
+        member = LocalShareMembership(
+            self._brokers, group_id, topics, config, self.config(group_id), is_worker
+        )
+        member.join()
+        return member

@@ -45,13 +45,16 @@ class ShareLog:
     def __init__(self, cluster: LogBackend, partition: Partition, isolation_level: str) -> None:
         self.partition = partition
         self.range: LogRange | None = None
+        self.high_watermark = 0
         self._cluster, self._isolation_level = cluster, isolation_level
         self._records: list[Record] = []
         self._start = self._end = 0
 
     def update(self) -> None:
         before, self.range = self.range, None
-        self.range = log_range(self.partition, settled_view_of(self.partition), self._isolation_level)
+        view = settled_view_of(self.partition)
+        self.range = log_range(self.partition, view, self._isolation_level)
+        self.high_watermark = view.high_watermark
         if before is not None and before.epochs == self.range.epochs:
             self.range = replace(self.range, gap=before.gap)
         else:

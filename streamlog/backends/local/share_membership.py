@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
+from streamlog.broker.requests.api import ShareRequest
 from streamlog.client.queues.backend import Delivery
 from streamlog.client.queues.engine import place_of
 from streamlog.client.queues.job import Job
@@ -20,6 +21,7 @@ from streamlog.core.share.share_events import GAP, REJECT, RELEASE, RETURN, Ackn
 from streamlog.core.share.share_state import ShareMember
 from streamlog.errors import CorruptRecordError, OffsetOutOfRangeError, StreamlogError
 from streamlog.record import TopicPartition
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.queues.backend import Outcome
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
 METADATA_CHECK_MS: Final = 200
 """New topics, partitions and leaders send no notification."""
 RETRY_MS: Final = 20
+TRANSACTION_WAIT_MS: Final = 1_000
 RANGES_AGE_MS_MAX: Final = 20
 """How long a busy worker reuses the bounds of the logs. In a guest, reading them is half the cost of a fetch."""
 DELAY_MS_MAX: Final = 2**62
@@ -55,7 +58,7 @@ class LocalShareMembership:
         self._member = ShareMember(topics, cluster.incarnation, "streamlog")
         self._logs = ShareLogs(cluster, group_id, topics)
         self._options: dict[str, str] | None = None
-        self._sequence = self._fetches = self._ranges_until_ms = 0
+        self._sequence = self._fetches = self._ranges_until_ms = self._blocked_until_ms = 0
         self._unanswered: ShareFetch | None = None
         self._unsent: list[Acknowledgement] = []
         self._failed: dict[tuple[str, int, int], Job] = {}
@@ -64,6 +67,14 @@ class LocalShareMembership:
         """The topics as they were when jobs were last acquired from them."""
         self._ends: dict[tuple[TopicPartition, str], int] = {}
         self._next_due_ms: int | None = None
+
+    def join(self) -> None:
+        """Join before the first fetch, so that the group cannot be deleted in the meantime."""
+        try:
+            self._send(self._request([], 0), Delivery())
+        except StreamlogError:
+            self._leave_later()
+            raise
 
     def exchange(self, outcomes: list[Outcome], records_max: int, *, renews: bool = False) -> Delivery:
         """Implement `ShareMembership.exchange`. Without any argument set, acquire only dead jobs."""
@@ -80,7 +91,7 @@ class LocalShareMembership:
             if is_fetch:
                 self._next_due_ms = reply.next_due_ms
                 is_finished = reply.is_finished and self._logs.is_complete and not delivery.jobs
-                self.at_end = self._config.stop_at_end and is_finished
+                self.at_end = self._config.stop_at_end and is_finished and self._reach_end(ranges)
             if not self._unsent:
                 return delivery
             # Acknowledge the offsets without jobs. If there were only gaps, also fetch again.
@@ -118,13 +129,28 @@ class LocalShareMembership:
             ranges = self._logs.ranges(self.group_config.isolation_level)
             self._ranges_until_ms = now_ms + RANGES_AGE_MS_MAX
         if self._config.stop_at_end:
-            ranges = [
-                replace(log, end=min(log.end, self._ends.setdefault((log.partition, log.topic_id), log.end)))
-                for log in ranges
-            ]
+            ranges = [replace(log, end=min(log.end, self._end_of(log))) for log in ranges]
         start = self._fetches % (len(ranges) or 1)
         self._fetches += 1
         return ranges[start:] + ranges[:start]
+
+    def _end_of(self, log: LogRange) -> int:
+        return self._ends.setdefault(
+            (log.partition, log.topic_id), self._logs.logs[log.partition].high_watermark
+        )
+
+    def _reach_end(self, ranges: list[LogRange]) -> bool:
+        """Return whether to stop, now that the ranges are finished. Open transactions get a second to end."""
+        blocked = ", ".join(str(log.partition) for log in ranges if log.end < self._end_of(log))
+        if not blocked or self.at_end:
+            return True
+        now_ms = self._cluster.runtime.clock.monotonic_ms()
+        self._blocked_until_ms = self._blocked_until_ms or now_ms + TRANSACTION_WAIT_MS
+        if now_ms < self._blocked_until_ms:
+            return False
+        message = "share group %r stops before an open transaction in %s, and leaves the later jobs waiting"
+        Logger("streamlog.consumer").log(WARNING, message, self._group_id, blocked)
+        return True
 
     def _request(self, ranges: list[LogRange], records_max: int, *, renews: bool = False) -> ShareFetch:
         self._sequence += 1
@@ -226,7 +252,30 @@ class LocalShareMembership:
             if self._unanswered is not None:
                 self._send(self._unanswered, unseen := Delivery())
                 self._queue([(job, RETURN, 0) for job in unseen.jobs])
-            if self._sequence:
-                self._send(replace(self._request([], 0), leaves=True), Delivery())
+            self._send(replace(self._request([], 0), leaves=True), Delivery())
+        except StreamlogError:
+            self._leave_later()
+            raise
         finally:
             self._logs.close()
+
+    def _leave_later(self) -> None:
+        if not self._cluster.closed:
+            request = ShareRequest(self._group_id, replace(self._request([], 0), leaves=True))
+            self._cluster.heartbeats.add(_Departure(self._cluster, request))
+
+
+class _Departure:
+    """Repeats a failed request to leave in the heartbeat thread, because in-process members never expire."""
+
+    has_left, heartbeat_interval_ms = True, 1_000
+
+    def __init__(self, cluster: Brokers, request: ShareRequest) -> None:
+        self._cluster, self._request = cluster, request
+
+    def heartbeat(self, now_ms: int) -> None:
+        self._cluster.call_share(self._request, RETRY_MS)
+        self._cluster.heartbeats.remove(self)
+
+    def excuse(self, late_ms: int) -> None:
+        """Do nothing, since there is no deadline."""

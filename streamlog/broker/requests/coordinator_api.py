@@ -32,6 +32,7 @@ from streamlog.core.group.group_events import SyncGroupReply as SyncGroupReply
 from streamlog.core.group.group_events import TxnOffsetCommit as TxnOffsetCommit
 from streamlog.core.group.group_offsets import check_fetch as check_fetch
 from streamlog.core.share import share_events as share_events
+from streamlog.core.share.schedule_topic import schedule_name as schedule_name
 from streamlog.core.share.share_state import ShareMember as ShareMember
 from streamlog.core.share.share_state import ShareSettings as ShareSettings
 from streamlog.core.transaction.transaction import PRODUCER_EPOCH_MAX as PRODUCER_EPOCH_MAX

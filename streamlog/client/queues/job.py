@@ -22,7 +22,7 @@ class QueueStatus(msgspec.Struct, frozen=True):
 
     Attributes:
         waiting: The jobs that a consumer could start now. Beyond the first megabyte of a partition's backlog,
-            offsets are counted, which include transaction markers.
+            and from an open transaction on, offsets are counted, which include transaction markers.
         running: The jobs that consumers hold.
         delayed: The jobs that are scheduled for later or wait for the end of their backoff.
         dead: The jobs that were ever rejected or reached the delivery limit.

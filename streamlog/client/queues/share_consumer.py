@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+HeldJobs = dict[tuple[str, int, int], tuple[Job, Job]]
+"""By topic, partition and offset, each job as the application got it and as it is stored."""
 OUTCOMES: Final = {"accept": ACCEPT, "release": RELEASE, "reject": REJECT, "renew": RENEW}
 WAIT_MS: Final = 1_000
 
@@ -43,9 +45,9 @@ class ShareConsumer:
         self.config = engine.config
         self._engine = engine
         self._on_close = on_close
-        self._delivered: dict[tuple[str, int, int], tuple[Job, Job]] = {}
-        """The jobs that the application has not acknowledged, as it got them and as they are stored."""
-        self._renewed: dict[tuple[str, int, int], tuple[Job, Job]] = {}
+        self._delivered: HeldJobs = {}
+        """The jobs that the application has not acknowledged."""
+        self._renewed: HeldJobs = {}
         self._current: Job | None = None
         """The job that an iterator has yielded. Only that iterator may accept it implicitly."""
 
@@ -204,17 +206,25 @@ class ShareConsumer:
         if delay is not None and outcome != "release":
             reject_argument("delay", delay, "None, unless the outcome is 'release'")
         delay_ms, engine = 0 if delay is None else delay_ms_of(delay, "delay"), self._engine
-        engine.exchange()  # so that a late outcome does not take the earlier implicit ones with it
+        engine.check_open()
         stays_implicit = outcome == "renew" and self.config.acknowledgement_mode == "implicit"
         places = {place_of(given): self._held(given) for given in jobs}
-        for place, (_, stored) in places.items():
-            engine.finish(stored, OUTCOMES[outcome], delay_ms)
-            self._renewed.pop(place, None)
-            if not stays_implicit:
-                self._delivered.pop(place, None)
+        if outcome == "renew":
+            engine.return_fetched()
+        try:
+            engine.exchange()  # so that a late outcome does not take the earlier implicit ones with it
+        finally:  # otherwise the next poll would accept a job whose release has failed
+            self._queue(places, OUTCOMES[outcome], delay_ms, stays_implicit)
         engine.exchange()
         if outcome == "renew" and not stays_implicit:
             self._renewed |= places
+
+    def _queue(self, jobs: HeldJobs, outcome: int, delay_ms: int, stays_implicit: bool) -> None:
+        for place, (_, stored) in jobs.items():
+            self._engine.finish(stored, outcome, delay_ms)
+            self._renewed.pop(place, None)
+            if not stays_implicit:
+                self._delivered.pop(place, None)
 
     def _held(self, job: Job) -> tuple[Job, Job]:
         """Return a job with its stored form. Raise if this consumer holds a later delivery of its offset."""

@@ -15,14 +15,14 @@ from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
 from streamlog.client.queues.engine import ShareEngine
-from streamlog.client.queues.share_consumer import ShareConsumer
+from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
 from streamlog.client.queues.worker import QueueRun
 from streamlog.client.scheduling.schedule import schedule_of
 from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
-from streamlog.errors import ConfigError, InvalidGroupIdError, ReadOnlyError
+from streamlog.errors import ConfigError, DiskFullError, InvalidGroupIdError, ReadOnlyError, StoreFullError
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -219,6 +219,8 @@ class ShareGroup(HandlerGroup):
             on_close.append(schedule.start())
             if config.stop_at_end:
                 schedule.move_due(config.default_api_timeout_ms)
+        except (DiskFullError, StoreFullError) as error:  # the jobs in the topics can still run
+            share_engine_of(consumer).log.warn("failures", "due scheduled jobs were not enqueued: %s", error)
         except BaseException:
             consumer.close()
             raise

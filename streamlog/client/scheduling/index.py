@@ -11,6 +11,7 @@ None of these checks depends on a clock.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
@@ -21,10 +22,16 @@ from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.scheduling.stored import JOB_KEY_BYTES, SUMMARY_KEY, Summary, due_us_of, key_after
-from streamlog.client.state_store import temporary_store
-from streamlog.errors import OffsetNotAvailableError, StreamlogError, UnknownTopicOrPartitionError
+from streamlog.client.state_store import StateStore, temporary_store
+from streamlog.errors import (
+    CorruptRecordError,
+    OffsetNotAvailableError,
+    StoreForkedError,
+    StreamlogError,
+    UnknownTopicOrPartitionError,
+)
 from streamlog.record import Record, TopicPartition
-from streamlog.runtime import call_all
+from streamlog.runtime import ERROR, Logger, call_all
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
@@ -60,10 +67,7 @@ class Index:
         self._has_values = has_values
         self._consumer = cluster.consumer(isolation_level="read_committed", fetch_max_wait_ms=FETCH_WAIT_MS)
         engine_of(self._consumer).is_internal = True
-        is_persistent = has_values and not is_remote(cluster)
-        self._store = (
-            cluster.state_store(name) if is_persistent else temporary_store(name, runtime_of(cluster))
-        )
+        self._store = _open_store(cluster, name, has_values and not is_remote(cluster))
         stored = self._store.get(CHECKPOINT_KEY)
         self.checkpoint = Checkpoint() if stored is None else msgspec.msgpack.decode(stored, type=Checkpoint)
         self._steps: Iterator[None] | None = None
@@ -165,12 +169,23 @@ class Index:
         consumer.seek(self._partition, offset)
         empty_polls = 0  # if only transaction markers remain, a poll waits for its whole timeout
         while offset < end:
-            records = consumer.poll(0.01 if empty_polls else 0, RECORDS_PER_STEP)
+            records = self._poll(0.01 if empty_polls else 0)
             offset = consumer.position(self._partition)
             empty_polls = 0 if records else empty_polls + 1
             if empty_polls > EMPTY_POLLS_MAX:
                 raise OffsetNotAvailableError(f"{self._partition} is unavailable or was truncated")
             yield [record for record in records if record.offset < end]
+
+    def _poll(self, seconds: float) -> list[Record]:
+        try:
+            return self._consumer.poll(seconds, RECORDS_PER_STEP)
+        except CorruptRecordError as error:
+            if error.next_offset is None:
+                raise
+            message = "skipping a corrupt batch, whose scheduled jobs are lost or enqueued again: %s"
+            Logger("streamlog.schedule").log(ERROR, message, error)
+            self._consumer.seek(self._partition, error.next_offset)
+            return []
 
     def _apply(self, records: list[Record]) -> None:
         checkpoint, last = self.checkpoint, records[-1]
@@ -201,6 +216,13 @@ class Index:
         self.checkpoint = Checkpoint()  # an interrupted write leads to a rebuild
         self._store.write([*puts, (CHECKPOINT_KEY, msgspec.msgpack.encode(checkpoint))], deletes)
         self._due_count, self._first, self.checkpoint = due, first, checkpoint
+
+
+def _open_store(cluster: Cluster, name: str, is_persistent: bool) -> StateStore:
+    if is_persistent:
+        with suppress(StoreForkedError):  # the parent process had it open
+            return cluster.state_store(name)
+    return temporary_store(name, runtime_of(cluster))
 
 
 def is_remote(cluster: Cluster) -> bool:

@@ -14,8 +14,9 @@ from streamlog.client.cluster.internals import backend_of, check_open, component
 from streamlog.client.retrying import retried
 from streamlog.client.scheduling.index import Index, find_topic, is_remote, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
-from streamlog.client.scheduling.stored import Summary, schedule_name, wall_us
+from streamlog.client.scheduling.stored import Summary, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
+from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import (
     ClusterLockedError,
     StreamlogError,

@@ -18,14 +18,11 @@ is written to this topic again instead, under a later due time. Fields may be ap
 
 from __future__ import annotations
 
-import re
-from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from streamlog.client.producing.outgoing import headers_bytes
-from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX
 from streamlog.errors import InvalidRecordError, RecordTooLargeError
 
 if TYPE_CHECKING:
@@ -80,12 +77,6 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     """The number of jobs before `offset` that are still waiting."""
     enqueued: tuple[tuple[str, int, int], ...] = ()
     """The (topic, partition, offset) of the last job in each partition where it may not be readable yet."""
-
-
-def schedule_name(group_id: str) -> str:
-    """Return the name of a share group's topic of scheduled jobs."""
-    digest = sha256(group_id.encode("utf-8", "surrogatepass")).hexdigest()[:32]
-    return f"{SCHEDULE_PREFIX}{re.sub('[^A-Za-z0-9]', '-', group_id[:64])}-{digest}"
 
 
 def wall_us(runtime: Runtime) -> int:

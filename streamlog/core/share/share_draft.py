@@ -232,7 +232,10 @@ class ShareDraft:
 
     def renewed(self, span: Span, has_grace: bool) -> Span:
         return replace(
-            span, expires_ms=self.deadline_in(self.config.record_lock_duration_ms), has_grace=has_grace
+            span,
+            expires_ms=self.deadline_in(self.config.record_lock_duration_ms),
+            has_grace=has_grace,
+            is_in_grace=False,
         )
 
     def released(self, span: Span, reason: str, delay_ms: int = 0) -> Span:
@@ -281,8 +284,9 @@ class ShareDraft:
         def change(span: Span) -> Span:
             if span.expires_ms > self.now_ms:
                 return span
-            if span.has_grace:
-                return replace(span, expires_ms=self.now_ms + GRACE_MS, has_grace=False)
+            was_paused = self.now_ms - span.expires_ms > GRACE_MS
+            if span.has_grace and (was_paused or not span.is_in_grace):
+                return replace(span, expires_ms=self.now_ms + GRACE_MS, is_in_grace=True)
             return self.released(span, "its lock expired")
 
         self.change_held(change)

@@ -101,6 +101,8 @@ class ShareMachine(Machine):
             reply = _RULES[type(event)](draft, event)
         except StreamlogError as error:
             return Decision([], [], [(IMMEDIATE_TOKEN, error)])
+        if type(event) is events.DescribeShareGroup:  # it stores no expiry, and so works on a full disk
+            return Decision([], [], [(IMMEDIATE_TOKEN, reply)])
         return _decision(draft, [(IMMEDIATE_TOKEN, reply)])
 
     def apply(self, decision: Decision[ShareChange]) -> None:

@@ -31,7 +31,8 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     """The sequence number of the member's request that acquired the records."""
     expires_ms: int = 0
     has_grace: bool = False
-    """Whether the holder gets one more chance to renew the lock when it expires."""
+    """Whether the holder gets one more chance to renew the lock when it expires, and after each pause."""
+    is_in_grace: bool = False
 
     def __len__(self) -> int:
         return self.end - self.first

@@ -9,6 +9,7 @@ from streamlog.broker.requests.coordinator_api import (
     DeleteGroup,
     OffsetDelete,
     OffsetDeleteReply,
+    schedule_name,
     share_events,
 )
 from streamlog.cluster.cluster import REQUEST_WAIT_MS
@@ -141,6 +142,8 @@ def _delete(exchange: Exchange, group_id: str) -> None:
         if group is not None and not group.machine.is_vacant:  # the request does not specify the type
             raise InvalidRequestError(f"{group_id!r} is both a consumer group and a share group")
         call_share_group(exchange.cluster, group_id, share_events.DeleteShareGroup())
+        if (scheduled := schedule_name(group_id)) in exchange.cluster.topics:
+            exchange.cluster.delete_topic(scheduled)
     elif group is None:
         raise GroupIdNotFoundError(f"group {group_id!r} does not exist", group_id=group_id)
     else:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.client.scheduling.stored import schedule_name
+from streamlog.core.share.schedule_topic import schedule_name
 from tests.busy_queue import COUNTS, busy_queue
 
 IDLE = {**COUNTS, "waiting": 9, "running": 0, "members": 0}

@@ -10,8 +10,8 @@ import pytest
 
 import streamlog
 from streamlog import errors
-from streamlog.client.scheduling.stored import schedule_name
 from streamlog.connectors import resend
+from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
 from tests.waiting import until
 
@@ -273,3 +273,70 @@ def test_status_of_scheduled_jobs_waits_for_a_new_leader():
         jobs.schedule("jobs", b"1", delay=3600)
         cluster.brokers[cluster.topic(schedule_name("workers"))[0].leader].crash()
         assert jobs.status().delayed == 1
+
+
+@pytest.mark.exclusive("injects faults")
+def test_full_disk_loses_no_release_and_leaves_no_member(clock):
+    with streamlog.open(":memory:", runtime=clock.runtime()) as cluster:
+        cluster.create_topic("jobs", partitions=2)
+        send(cluster, range(20))
+        jobs, fill_disk = queue(cluster), cluster.brokers[0].fill_disk
+        with jobs.consumer(stop_at_end=True) as consumer:
+            for job in consumer:
+                if job.offset % 2:
+                    fill_disk(True)
+                    with pytest.raises(errors.DiskFullError):
+                        consumer.acknowledge(job, "reject")
+                    fill_disk(False)
+        send(cluster, [0])
+        with pytest.raises(errors.DiskFullError), jobs.consumer() as consumer:
+            consumer.poll()
+            fill_disk(True)
+        clock.advance(31)
+        assert (jobs.status().dead, jobs.status().waiting) == (10, 1)
+        fill_disk(False)
+        until(lambda: clock.advance(1) or jobs.status().members == 0)
+
+
+def test_loop_that_renews_a_lock_holds_no_other_jobs(cluster):
+    send(cluster, range(10))
+    jobs = queue(cluster)
+    with jobs.consumer(stop_at_end=True) as consumer:
+        with pytest.raises(errors.NonEmptyGroupError):
+            jobs.delete()
+        for job in consumer:
+            if job.offset:
+                consumer.acknowledge(job, "renew")
+                assert (job.delivery_count, jobs.status().running) == (1, 1)
+
+
+def test_jobs_after_an_open_transaction_are_reported(caplog):
+    with streamlog.open(":memory:", runtime=Simulation(1)) as cluster:
+        cluster.create_topic("jobs", partitions=2)
+        with cluster.producer(transactional_id="slow") as producer, producer.transaction():
+            producer.send("jobs", b"9", partition=0).result()
+            send(cluster, range(2))
+            assert queue(cluster).run(id, stop_at_end=True).records == 1
+            assert "open transaction in jobs-0" in caplog.text and queue(cluster).status().waiting == 2
+
+
+def test_corrupt_scheduled_job_stops_no_other(tmp_path, caplog):
+    with streamlog.open(tmp_path, sync="off") as cluster:
+        cluster.create_topic("jobs", partitions=2)
+        for value in (b"12345678", b"1"):
+            queue(cluster).schedule("jobs", value, delay=0)
+    for file in tmp_path.rglob("data.mdb"):
+        file.write_bytes(file.read_bytes().replace(b"12345678", b"02345678"))
+    with streamlog.open(tmp_path, sync="off") as cluster, queue(cluster).consumer(stop_at_end=True) as jobs:
+        assert counts(jobs) == [(1, 1)] and "skipping a corrupt batch" in caplog.text
+
+
+@pytest.mark.exclusive("listens")
+def test_kafka_client_deletes_the_scheduled_jobs_with_their_group():
+    admin = pytest.importorskip("confluent_kafka.admin")
+    with streamlog.open(":memory:") as cluster, cluster.listen(port=0) as listener:
+        cluster.create_topic("jobs", partitions=2)
+        queue(cluster).schedule("jobs", b"1", delay=3600)
+        client = admin.AdminClient({"bootstrap.servers": listener.bootstrap_servers})
+        client.delete_consumer_groups(["workers"])["workers"].result(60)
+        assert queue(cluster).status().delayed == 0

@@ -9,7 +9,7 @@ import pytest
 import streamlog
 from streamlog.client.cluster.locks import lock_holder
 from streamlog.client.scheduling.schedule import schedule_of
-from streamlog.client.scheduling.stored import schedule_name
+from streamlog.core.share.schedule_topic import schedule_name
 from tests.client.scheduling.jobs import WAIT_MS, numbers
 from tests.waiting import until
 
