@@ -188,6 +188,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.values.times"] = ["EPOCH", "epoch_ms", "timestamp_of"]  # likewise
     public["streamlog.values.numbers"] = ["with_finite_numbers"]  # likewise
     public["streamlog.client.cluster.staleness"] = staleness.__all__  # these accept every kind of cluster
+    public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_names", "queue_reports"]
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0
     for file in UI.rglob("*.py"):

@@ -46,6 +46,11 @@ def is_embedded(cluster: Cluster) -> bool:
     return hasattr(cluster, "_opened")
 
 
+def is_remote(cluster: Cluster) -> bool:
+    """Return whether the cluster is a `kafka://` connection."""
+    return cluster._backend.directory.location.startswith("kafka://")
+
+
 def is_shared(cluster: Cluster) -> bool:
     """Return whether the cluster is a directory that other processes may have open for writing too."""
     return is_embedded(cluster) and cluster._opened.is_shared

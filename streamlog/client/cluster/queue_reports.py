@@ -13,10 +13,11 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from streamlog.client.cluster.internals import backend_of, component_of, runtime_of
+from streamlog.client.cluster.internals import backend_of, component_of, is_remote, runtime_of
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import StreamlogError, StreamlogTimeoutError
 from streamlog.metrics import Reading, full_name
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -45,7 +46,7 @@ class QueueReport(msgspec.Struct, frozen=True):
 
 def queue_names(cluster: Cluster, timeout_ms: int) -> list[str]:
     """Return `Cluster.share_groups`. A directory that has never had one needs no request."""
-    if _is_directory(cluster) and SHARE_STATE_TOPIC not in backend_of(cluster).topics:
+    if not is_remote(cluster) and SHARE_STATE_TOPIC not in backend_of(cluster).topics:
         return []
     names = call_within(cluster, {"": lambda: cluster.share_groups}, timeout_ms)[""]
     if isinstance(names, StreamlogError):
@@ -71,16 +72,14 @@ def queue_reports(cluster: Cluster, names: Iterable[str], timeout_ms: int) -> li
 def queue_readings(cluster: Cluster) -> Iterator[Reading]:
     """Yield the metrics of the available queues. On Kafka, `Cluster.metrics` covers only the clients."""
     with suppress(StreamlogError):
-        names = queue_names(cluster, METRICS_TIMEOUT_MS) if _is_directory(cluster) else []
+        names = queue_names(cluster, METRICS_TIMEOUT_MS) if not is_remote(cluster) else []
         for report in queue_reports(cluster, names, METRICS_TIMEOUT_MS):
             if report.error is None:
                 values = {name: getattr(report, name) for name in COUNTS}
                 values["oldest-age-seconds"] = report.oldest_age or 0.0
                 yield full_name(MBEAN, {"group": report.queue}), values
-
-
-def _is_directory(cluster: Cluster) -> bool:
-    return not backend_of(cluster).directory.location.startswith("kafka://")
+            else:
+                Logger().log(WARNING, "the metrics lack share group %r: %s", report.queue, report.error)
 
 
 class _Overdue:

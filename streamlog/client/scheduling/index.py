@@ -19,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.internals import backend_of, is_remote, runtime_of
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.scheduling.stored import JOB_KEY_BYTES, SUMMARY_KEY, Summary, due_us_of, key_after
 from streamlog.client.state_store import StateStore, temporary_store
@@ -223,10 +223,6 @@ def _open_store(cluster: Cluster, name: str, is_persistent: bool) -> StateStore:
         with suppress(StoreForkedError):  # the parent process had it open
             return cluster.state_store(name)
     return temporary_store(name, runtime_of(cluster))
-
-
-def is_remote(cluster: Cluster) -> bool:
-    return backend_of(cluster).directory.location.startswith("kafka://")
 
 
 def find_topic(cluster: Cluster, name: str) -> TopicImage | None:

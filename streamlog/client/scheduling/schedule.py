@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from streamlog.broker.partitions.reading import settled_view_of
-from streamlog.client.cluster.internals import backend_of, check_open, component_of
+from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_remote
 from streamlog.client.retrying import retried
-from streamlog.client.scheduling.index import Index, find_topic, is_remote, unreadable
+from streamlog.client.scheduling.index import Index, find_topic, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
 from streamlog.client.scheduling.stored import Summary, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
