@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
+from streamlog.broker.coordinators.deadlines import LATE_MS_MAX
 from streamlog.broker.partitions.reading import end_for, settled_view_of
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.cluster import coordinator_client
@@ -16,6 +16,7 @@ from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
 from streamlog.core.share.share_events import LogRange, StartTopics
+from streamlog.errors import StreamlogError, StreamlogTimeoutError
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
@@ -27,12 +28,25 @@ if TYPE_CHECKING:
 
 Brokers: TypeAlias = "BrokerCluster | Guest"
 REQUEST_MS: Final = 60_000
+PAUSES_MAX: Final = 10
 EPOCHS_MAX: Final = 64
 
 
 def call(cluster: Brokers, group_id: str, event: object, timeout_ms: int = REQUEST_MS) -> Any:
     """Send an event of `core.share.share_events` to a group's coordinator, with retries. Return the reply."""
-    send = partial(cluster.call_share, ShareRequest(group_id, event))
+
+    def send(left_ms: int) -> Any:
+        return cluster.call_share(ShareRequest(group_id, event), left_ms)
+
+    for _ in range(PAUSES_MAX):
+        deadline_ms = cluster.runtime.clock.monotonic_ms() + timeout_ms
+        try:
+            return coordinator_client.retry_coordinator(cluster, send, timeout_ms)
+        except StreamlogError as error:
+            # If this process was paused, or a test has advanced its clock, the coordinator has had no time.
+            was_paused = cluster.runtime.clock.monotonic_ms() > deadline_ms + LATE_MS_MAX
+            if not (was_paused and (error.retriable or isinstance(error, StreamlogTimeoutError))):
+                raise
     return coordinator_client.retry_coordinator(cluster, send, timeout_ms)
 
 

@@ -10,6 +10,7 @@ import pytest
 
 import streamlog
 from streamlog import errors
+from streamlog.client.cluster.internals import backend_of
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
@@ -340,3 +341,19 @@ def test_kafka_client_deletes_the_scheduled_jobs_with_their_group():
         client = admin.AdminClient({"bootstrap.servers": listener.bootstrap_servers})
         client.delete_consumer_groups(["workers"])["workers"].result(60)
         assert queue(cluster).status().delayed == 0
+
+
+@pytest.mark.exclusive("injects faults")
+def test_request_outlasts_a_jump_of_the_clock(clock, monkeypatch):
+    with streamlog.open(":memory:", runtime=clock.runtime()) as cluster:
+        cluster.create_topic("jobs", partitions=2)
+        send(cluster, [0])
+
+        def time_out(*_):
+            monkeypatch.undo()
+            clock.advance(3600)
+            raise errors.StreamlogTimeoutError("no response")
+
+        with queue(cluster).consumer() as consumer:
+            monkeypatch.setattr(backend_of(cluster), "call_share", time_out)
+            assert counts(consumer.poll()) == [(0, 1)]
