@@ -1,24 +1,30 @@
 """The copies that replace a job on Kafka, which can neither delay a release nor leave a delivery uncounted.
 
 A copy is written to the job's partition. It has the headers of `resent_copies`, so that other groups skip it,
-and before them `__streamlog.attempts`, the number of attempts so far. Delayed copies wait in a schedule of
-their own, because `stop_at_end` waits for them but not for the group's scheduled jobs.
+and before them `__streamlog.attempts`: the number of attempts so far, followed by "?" if the job may have
+killed a worker. Delayed copies wait in a schedule of their own, because `stop_at_end` waits for them but not
+for the group's scheduled jobs.
 """
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.groups.resent_copies import copy_headers, record_for
 from streamlog.client.queues.job import Job
 from streamlog.client.scheduling.schedule import Schedule, schedule_of
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX
+from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Headers, Record
 
 ATTEMPTS: Final = "__streamlog.attempts"
+BATCH_BYTES_MAX: Final = 4_096
+"""Kafka delivers whole batches, so the jobs of a large one would be copied again and again."""
+_SUSPECT: Final = b"?"
 _WRITING: Final = {"max_request_size": REQUEST_BYTES_MAX // 2}
 
 
@@ -34,13 +40,18 @@ def job_of(group_id: str, record: Record, deliveries: int) -> Job | None:
         return None
     headers = own.headers
     if own is not record and headers and headers[-1][0] == ATTEMPTS:
-        digits, headers = headers[-1][1] or b"", headers[:-1]
+        digits, headers = (headers[-1][1] or b"").removesuffix(_SUSPECT), headers[:-1]
         deliveries += int(digits[:9]) if digits.isdigit() else 0
     return Job(own.topic, own.partition, own.offset, own.timestamp, own.key, own.value, headers, deliveries)
 
 
-def _headers(group_id: str, job: Job, attempts: int) -> Headers:
-    return *job.headers, (ATTEMPTS, b"%d" % attempts), *copy_headers(job.topic, group_id, job.timestamp)
+def is_suspect_copy(record: Record) -> bool:
+    return any(name == ATTEMPTS and (value or b"").endswith(_SUSPECT) for name, value in record.headers)
+
+
+def _headers(group_id: str, job: Job, attempts: int, is_suspect: bool = False) -> Headers:
+    value = b"%d%s" % (attempts, _SUSPECT if is_suspect else b"")
+    return *job.headers, (ATTEMPTS, value), *copy_headers(job.topic, group_id, job.timestamp)
 
 
 def retry_later(cluster: Cluster, group_id: str, job: Job, delay_ms: int) -> None:
@@ -53,17 +64,30 @@ def retry_later(cluster: Cluster, group_id: str, job: Job, delay_ms: int) -> Non
         partition=job.partition,
         delay=delay_ms / 1000,
         producer_options=_WRITING,
+        ends_with_topic=True,
     )
 
 
-def enqueue_again(cluster: Cluster, group_id: str, jobs: list[Job]) -> None:
-    """Write copies of jobs that were not started, and wait until they are stored."""
-    with cluster.producer(_WRITING) as producer:
-        sends = []
-        for job in jobs:
-            headers = _headers(group_id, job, job.delivery_count - 1)
-            sends.append(
-                producer.send(job.topic, job.value, job.key, headers=headers, partition=job.partition)
-            )
-    for sent in sends:
-        sent.result()
+def enqueue_again(
+    cluster: Cluster, group_id: str, jobs: list[tuple[Job, bool]], message_bytes_max: int
+) -> dict[int, StreamlogError]:
+    """Store copies of unstarted jobs, each given with whether it is a suspect. Return the errors by index."""
+    sends, errors = {}, {}
+    # librdkafka does not split a batch that is too large for its topic.
+    producer = cluster.producer(_WRITING, batch_size=min(message_bytes_max // 2, BATCH_BYTES_MAX))
+    try:
+        for index, (job, is_suspect) in enumerate(jobs):
+            headers = _headers(group_id, job, job.delivery_count - 1, is_suspect)
+            try:
+                sends[index] = producer.send(job.topic, job.value, job.key, headers, job.partition)
+            except StreamlogError as error:
+                errors[index] = error
+    finally:
+        with suppress(StreamlogError):  # each send reports its own error
+            producer.close()
+    for index, sent in sends.items():
+        try:
+            sent.result()
+        except StreamlogError as error:
+            errors[index] = error
+    return errors

@@ -1,7 +1,7 @@
 """The `ShareGroups` of a Kafka cluster.
 
-Invariant: with dead letters, the delivery limit on the brokers is one more than `delivery_count_limit`. The
-extra delivery lets a member write the letter of a job whose last lock expired. Kafka's own dead letters
+Invariant: the delivery limit that is stored for a group is one more than `delivery_count_limit`. The extra
+delivery lets a member log, and write the letter of, a job whose last lock expired. Kafka's own dead letters
 (KIP-1191) are not used, because by default their topic's name must start with "dlq.".
 """
 
@@ -13,16 +13,18 @@ from typing import TYPE_CHECKING, Any, Final
 import confluent_kafka
 from msgspec.structs import replace
 
-from streamlog.backends.kafka.connection import GROUP_SOURCE, Connection
+from streamlog.backends.kafka.connection import GROUP_SOURCE, LOGGER, Connection
 from streamlog.backends.kafka.direct_requests import DirectRequests
 from streamlog.backends.kafka.share_copies import retries_of
 from streamlog.backends.kafka.share_membership import KafkaShareMembership
 from streamlog.backends.kafka.share_pool import SharePool
 from streamlog.backends.kafka.share_progress import ShareProgress
 from streamlog.client.queues.job import QueueStatus
+from streamlog.client.scheduling.index import find_topic
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.group.group_events import DeleteGroup
 from streamlog.errors import ConfigError, GroupIdNotFoundError, UnsupportedOperationError
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -73,9 +75,8 @@ class KafkaShareGroups:
         config = ShareGroupConfig().with_stored(
             {name: options[name].value for name in names if options[name].value}
         )
-        return replace(
-            config, delivery_count_limit=max(1, config.delivery_count_limit - bool(config.dead_letters))
-        )
+        has_extra = bool(config.dead_letters) or (LIMIT in options and options[LIMIT].source == GROUP_SOURCE)
+        return replace(config, delivery_count_limit=max(1, config.delivery_count_limit - has_extra))
 
     def declare(
         self,
@@ -94,16 +95,16 @@ class KafkaShareGroups:
         self._declared.add(group_id)
         wanted = {**own, **changes}
         wanted |= {name: value for name, value in defaults.items() if wanted.get(name) is None}
-        if LIMIT in changes or DEAD_LETTERS in changes:
+        if LIMIT in changes or DEAD_LETTERS in changes or (wanted != own and LIMIT not in own):
             limit = changes.get(LIMIT, before.delivery_count_limit) or ShareGroupConfig().delivery_count_limit
-            wanted[LIMIT] = str(int(limit) + bool(wanted.get(DEAD_LETTERS)))
+            wanted[LIMIT] = str(int(limit) + 1)
         try:
             different = {name: value for name, value in wanted.items() if value != own.get(name)}
             self._connection.alter_configs("GROUP", group_id, different)
         except ConfigError as error:
-            if LIMIT not in str(error) or not wanted.get(DEAD_LETTERS):
+            if LIMIT not in str(error):
                 raise
-            message = f"{error} With dead letters, the brokers must allow delivery_count_limit + 1"
+            message = f"{error} The brokers must allow delivery_count_limit + 1"
             raise ConfigError(message, option="delivery_count_limit", value=changes.get(LIMIT)) from error
 
     def topics(self, group_id: str) -> list[str]:
@@ -131,6 +132,7 @@ class KafkaShareGroups:
             raise GroupIdNotFoundError(
                 f"{group_id!r} is a consumer group, not a share group", group_id=group_id
             )
+        topics = self.topics(group_id)
         try:
             self._connection.call_group(group_id, DeleteGroup(token=0))
         except GroupIdNotFoundError:
@@ -138,6 +140,12 @@ class KafkaShareGroups:
                 raise
         self._connection.alter_configs("GROUP", group_id, dict.fromkeys(own))
         retries_of(self._cluster, group_id).delete()
+        if topics:
+            message = (
+                "any copies of jobs that share group %r wrote remain in %s, and a new group of that name would "
+                "run both the originals and the copies; use another name to run each job once"
+            )
+            Logger(LOGGER).log(WARNING, message, group_id, topics)
 
     def join(
         self, group_id: str, topics: tuple[str, ...], config: ShareConsumerConfig, *, is_worker: bool
@@ -148,7 +156,12 @@ class KafkaShareGroups:
                 self._pools[key] = SharePool(self._cluster, self._connection, group_id, topics, group_config)
             pool = self._pools[key]
             pool.members += 1
+            is_first = pool.members == 1
         try:
+            for topic in topics if is_first else ():
+                if find_topic(self._cluster, topic) is None:
+                    message = "subscribed to %r, which does not exist; jobs will arrive once it is created"
+                    pool.log.warn("missing topics", message, topic)
             with pool.lock:
                 pool.config, records_max = group_config, config.max_poll_records
                 pool.add_client(min(records_max, WORKER_RECORDS_MAX) if is_worker else records_max)

@@ -99,12 +99,12 @@ class KafkaShareMembership:
             delivery.rejected.append(TopicPartition(job.topic, job.partition))
         elif outcome == REJECT:
             self._add_dead(held, "rejected by a consumer", delivery)
-        elif job.delivery_count >= limit:
+        elif job.delivery_count >= limit or held.deliveries > limit:
             self._add_dead(held, f"released at the delivery limit of {limit}", delivery)
         elif delay_ms:
-            pool.delay(held, delay_ms)
+            pool.delay(held, delay_ms, may_shorten=self._is_worker)
         else:
-            pool.finish(held, RELEASE)
+            pool.release(held, was_started=True)
 
     def _add_dead(self, held: Held, cause: str, delivery: Delivery) -> None:
         self._held[place_of(held.job)] = held
@@ -118,22 +118,16 @@ class KafkaShareMembership:
         pool.commit_or_warn()
         pool.fill()
         delivery.error, pool.error = pool.error, None
-        while pool.ready and len(delivery.jobs) < records_max:
-            self._pause_ms, first = 1, pool.ready[0]
-            # A redelivered job may have killed a worker. Workers take such jobs one at a time, and from alternate
-            # ends, so that the jobs on both sides of the bad one are accepted before they reach the limit.
-            is_suspect = self._is_worker and first.is_redelivered
-            held = (
-                pool.ready.pop() if is_suspect and first.job.delivery_count % 2 == 0 else pool.ready.popleft()
-            )
+        while len(delivery.jobs) < records_max and (held := pool.take(self._is_worker)):
+            self._pause_ms = 1
             if pool.is_expired(held) or place_of(held.job) in self._held:
-                pool.finish(held, RELEASE)
+                pool.release(held, was_started=False)
             elif held.job.delivery_count > limit:
                 self._add_dead(held, f"not acknowledged at the delivery limit of {limit}", delivery)
             else:
                 self._held[place_of(held.job)] = held
                 delivery.jobs.append(held.job)
-                if is_suspect:
+                if self._is_worker and held.is_suspect:
                     break
         pool.commit_or_warn()
 

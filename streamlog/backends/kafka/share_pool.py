@@ -9,6 +9,7 @@ Invariants:
  1. The pool is used only under its `lock`, because the clients are not thread-safe.
  2. A job starts in the first third of its lock. After that it is replaced by a copy, so it loses no attempt.
  3. A replaced job is accepted only after its copy is stored.
+ 4. Workers run the last two attempts of a suspect, a job that may have killed a worker, with no other job.
 """
 
 from __future__ import annotations
@@ -20,11 +21,19 @@ from typing import TYPE_CHECKING, Any, Final
 import confluent_kafka
 import msgspec
 from confluent_kafka import KafkaError, KafkaException
+from msgspec.structs import replace
 
 from streamlog.backends.kafka.connection import LOGGER
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.partitions import record_of
-from streamlog.backends.kafka.share_copies import enqueue_again, job_of, retries_of, retry_later
+from streamlog.backends.kafka.share_copies import (
+    enqueue_again,
+    is_suspect_copy,
+    job_of,
+    retries_of,
+    retry_later,
+)
+from streamlog.client.queues.engine import describe_job, place_of
 from streamlog.core.share.share_events import ACCEPT, RELEASE
 from streamlog.errors import StreamlogError, TopicAuthorizationError, UnsupportedOperationError
 from streamlog.errors.wording import plural
@@ -33,17 +42,21 @@ from streamlog.runtime import Service, call_all
 from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
-
     from streamlog.backends.kafka.connection import Connection
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.job import Job
     from streamlog.config.share_config import ShareGroupConfig
+    from streamlog.record import Record
 
 CHECK_MS: Final = 50
 FETCH_WAIT_MS: Final = 100
 HOLD_MS_MAX: Final = 1_000
 """During a shorter delay than this, a job stays locked instead of being copied."""
+NEIGHBORS_MAX: Final = 32
+"""The most jobs that are copied before a suspect's last attempt. The total cost grows with its square."""
+SETTLE_MS: Final = 300
+"""The time within which a client that is still fetching acquires new copies."""
+RELEASED_MAX: Final = 20_000
 _INAPPLICABLE: Final = (
     "allow.auto.create.topics",
     "fetch.error.backoff.ms",
@@ -68,13 +81,17 @@ class Client(msgspec.Struct, eq=False):
     """The time of the last poll, if it was empty. The client then acquires jobs in the background."""
 
 
-class Held(msgspec.Struct, frozen=True):
+class Held(msgspec.Struct, frozen=True, eq=False):
     """An acquired job, with the earliest time at which its lock may have begun."""
 
     job: Job
     client: Client
     since_ms: int
-    is_redelivered: bool
+    deliveries: int
+    """The broker's count for this offset."""
+    is_suspect: bool
+    is_kept: bool = False
+    """Whether it stays ready for its whole lock, because it cannot be copied and a release would lose it."""
 
 
 class SharePool:
@@ -100,7 +117,11 @@ class SharePool:
         self._cluster, self._connection, self._now_ms = cluster, connection, self.runtime.clock.monotonic_ms
         self._clients: list[Client] = []
         self._delayed: list[tuple[int, Held]] = []
-        self._uncompacted: set[str] = set()
+        self._copy_limits: dict[str, int] = {}
+        self._released: dict[tuple[str, int, int, int], tuple[int, bool]] = {}
+        """The `delivery_count` and `is_suspect` of the deliveries that follow this pool's own releases."""
+        self._locked_until_ms = self._settled_ms = 0
+        self._runs_alone = self._is_closing = False
         self._service = Service(self.runtime, "streamlog-share", self._check)
         self._stop_retries = retries_of(cluster, group_id).start()
         if config.auto_offset_reset != "earliest":
@@ -114,6 +135,12 @@ class SharePool:
     @property
     def is_idle(self) -> bool:
         return not any(client.unacknowledged for client in self._clients)
+
+    @property
+    def _is_running(self) -> bool:
+        """Whether a member has a job that may still be locked."""
+        held = sum(client.unacknowledged for client in self._clients)
+        return held > len(self.ready) + len(self._delayed) and self._now_ms() < self._locked_until_ms
 
     def is_expired(self, held: Held) -> bool:
         return self._now_ms() - held.since_ms >= self.config.record_lock_duration_ms
@@ -138,8 +165,10 @@ class SharePool:
         self._service.wake()
 
     def fill(self) -> None:
-        """Fetch without waiting, unless jobs are ready."""
-        for client in self._clients if not self.ready else ():
+        """Fetch without waiting, unless jobs are ready or one is running alone."""
+        if self.ready or (self._runs_alone and self._is_running):
+            return
+        for client in self._clients:
             if not client.unacknowledged:
                 self._poll(client)
 
@@ -156,14 +185,57 @@ class SharePool:
             client.fetching_ms = None
             if message.error() is not None:  # librdkafka acknowledges an unreadable record itself
                 self._report(message.error())
-            elif job := job_of(self.group_id, record_of(message), message.delivery_count()):
-                acquired.append(Held(job, client, since_ms, message.delivery_count() > 1))
+            elif held := self._held(record_of(message), client, since_ms, message.delivery_count()):
+                acquired.append(held)
             else:
                 client.consumer.acknowledge(message)
                 client.has_outcomes = True
         client.unacknowledged = len(acquired)
         self.acquired += len(acquired)
         self.ready += acquired
+
+    def _held(self, record: Record, client: Client, since_ms: int, deliveries: int) -> Held | None:
+        if (job := job_of(self.group_id, record, deliveries)) is None:
+            return None
+        if known := self._released.pop((*place_of(job), deliveries), None):
+            return Held(replace(job, delivery_count=known[0]), client, since_ms, deliveries, known[1])
+        return Held(job, client, since_ms, deliveries, deliveries > 1 or is_suspect_copy(record))
+
+    def take(self, is_worker: bool) -> Held | None:
+        """Remove and return a ready job, if one may start now."""
+        if not self.ready or (self._runs_alone and self._is_running):
+            return None
+        first, limit = self.ready[0], self.config.delivery_count_limit
+        # Alternate the ends, so that the jobs on both sides of a bad one are accepted before the limit.
+        held = (
+            self.ready[-1] if is_worker and first.is_suspect and first.job.delivery_count % 2 == 0 else first
+        )
+        runs_alone = is_worker and held.is_suspect and limit - 1 <= held.job.delivery_count <= limit
+        if runs_alone and (self._is_running or not self._protect_neighbors(held)):
+            return None
+        self.ready.remove(held)
+        self._runs_alone = runs_alone
+        self._locked_until_ms = max(
+            self._locked_until_ms, held.since_ms + self.config.record_lock_duration_ms
+        )
+        return held
+
+    def _protect_neighbors(self, suspect: Held) -> bool:
+        """Replace the ready jobs that would die with a suspect. Return whether it may start."""
+        limit = self.config.delivery_count_limit
+        others = [
+            held
+            for held in self.ready
+            if held is not suspect and held.job.delivery_count >= limit and not held.is_kept
+        ]
+        if 0 < len(others) <= NEIGHBORS_MAX:
+            self.ready = deque(held for held in self.ready if held not in others)
+            self.ready += [replace(held, is_kept=True) for held, _ in self._copy(others)]
+            if any(client.fetching_ms is not None for client in self._clients):
+                self._settled_ms = self._now_ms() + SETTLE_MS
+        return self._now_ms() >= min(
+            self._settled_ms, suspect.since_ms + self.config.record_lock_duration_ms // 4
+        )
 
     def _report(self, cause: KafkaError) -> None:
         context = f"share group {self.group_id!r} could not fetch jobs"
@@ -182,18 +254,36 @@ class SharePool:
         client.unacknowledged -= 1
         client.has_outcomes = True
 
-    def delay(self, held: Held, delay_ms: int) -> None:
-        """Release a job after a delay. If that fails, release it now and raise the error."""
-        due_ms, outcome = self._now_ms() + delay_ms, RELEASE
-        if delay_ms < HOLD_MS_MAX and due_ms < held.since_ms + self.config.record_lock_duration_ms:
+    def release(self, held: Held, *, was_started: bool) -> None:
+        """Release a job, and remember why in case it returns to this pool."""
+        if len(self._released) >= RELEASED_MAX:
+            del self._released[next(iter(self._released))]
+        known = held.job.delivery_count + was_started, held.is_suspect and not was_started
+        delivery = (*place_of(held.job), held.deliveries + 1)
+        self._released[delivery] = known
+        if held.deliveries > self.config.delivery_count_limit:
+            message = "%s is dropped without a dead letter, because Kafka will not deliver it again"
+            self.log.warn("lost jobs", message, describe_job(held.job))
+        self.finish(held, RELEASE)
+
+    def delay(self, held: Held, delay_ms: int, *, may_shorten: bool) -> None:
+        """Release a job after a delay. If its copy fails, shorten the delay, or release it now and raise."""
+        due_ms, lock_ms = self._now_ms() + delay_ms, self.config.record_lock_duration_ms
+        if delay_ms < HOLD_MS_MAX and due_ms < held.since_ms + lock_ms:
             self._delayed.append((due_ms, held))
             return
         try:
-            self._check_uncompacted([held.job])
+            self._copy_bytes_max(held.job.topic)
             retry_later(self._cluster, self.group_id, held.job, delay_ms)
-            outcome = ACCEPT
-        finally:
-            self.finish(held, outcome)
+        except BaseException as error:
+            if not (may_shorten and isinstance(error, StreamlogError)):
+                self.release(held, was_started=True)
+                raise
+            self._delayed.append((min(due_ms, held.since_ms + 2 * lock_ms // 3), held))
+            message = "%s stays locked until its retry, which may be early and delays other jobs: %s"
+            self.log.warn("locked retries", message, describe_job(held.job), error)
+        else:
+            self.finish(held, ACCEPT)
 
     def commit(self) -> dict[TopicPartition, StreamlogError]:
         """Send the outcomes, and return the errors."""
@@ -212,19 +302,21 @@ class SharePool:
                     )
         return errors
 
-    def _check_uncompacted(self, jobs: Iterable[Job]) -> None:
-        for topic in {job.topic for job in jobs} - self._uncompacted:
+    def _copy_bytes_max(self, topic: str) -> int:
+        """Return a topic's `max.message.bytes`, or raise an error if it must not get copies."""
+        if topic not in self._copy_limits:
             try:
-                compacts = self._connection.topic_config(topic).compacts
+                config = self._connection.topic_config(topic)
             except TopicAuthorizationError:
-                compacts = True
-            if compacts:
+                config = None
+            if config is None or config.compacts:
                 raise UnsupportedOperationError(
                     f"cannot copy a job for a later attempt, because {topic!r} is compacted or its options cannot be "
                     "read, and the copy could replace a newer value; use backoff=0 or another topic",
                     topic=topic,
                 )
-            self._uncompacted.add(topic)
+            self._copy_limits[topic] = config.max_message_bytes
+        return self._copy_limits[topic]
 
     # -- jobs that no member has -----------------------------------------------------------------------------
 
@@ -241,7 +333,7 @@ class SharePool:
         now_ms = self._now_ms()
         for due_ms, held in self._delayed:
             if due_ms <= now_ms:
-                self.finish(held, RELEASE)
+                self.release(held, was_started=True)
         self._delayed = [delayed for delayed in self._delayed if delayed[0] > now_ms]
         if old := [held for held in self.ready if now_ms - held.since_ms >= age_ms_max]:
             self.ready = deque(held for held in self.ready if now_ms - held.since_ms < age_ms_max)
@@ -253,23 +345,51 @@ class SharePool:
             self.log.warn("late acknowledgements", "jobs may be delivered again: %s", error)
 
     def _give_up(self, old: list[Held]) -> None:
-        locked, outcome = [], ACCEPT
+        locked, limit = [], self.config.delivery_count_limit
         for held in old:
             if self.is_expired(held):
-                self.finish(held, RELEASE)
+                self.release(held, was_started=False)
+            elif held.is_kept and not self._is_closing:
+                self.ready.appendleft(held)
             else:
                 locked.append(held)
         self.commit_or_warn()
-        jobs = [held.job for held in locked]
-        try:
-            self._check_uncompacted(jobs)
-            enqueue_again(self._cluster, self.group_id, jobs)
-        except StreamlogError as error:
-            outcome = RELEASE
-            message = "releasing %s counts as an attempt: %s"
-            self.log.warn("released jobs", message, plural(len(jobs), "unstarted job"), error)
-        for held in locked:
-            self.finish(held, outcome)
+        failed = self._copy(locked)
+        for held, _ in failed:
+            if held.deliveries > limit and not self._is_closing:
+                self.ready.appendleft(replace(held, is_kept=True))
+            else:
+                self.release(held, was_started=False)
+        if last := [
+            (held, error) for held, error in failed if max(held.deliveries, held.job.delivery_count) >= limit
+        ]:
+            message = "%s at the delivery limit will be dead to any other run or consumer: %s"
+            self.log.warn("last deliveries", message, plural(len(last), "unfinished job"), last[0][1])
+        elif failed:
+            message = "releasing %s counts toward the delivery limit: %s"
+            self.log.warn("released jobs", message, plural(len(failed), "unstarted job"), failed[0][1])
+        elif locked and not self._is_closing:
+            message = (
+                "the topic grows by copies of %s that waited too long; add workers or produce smaller batches"
+            )
+            self.log.warn("copied jobs", message, plural(len(locked), "job"))
+
+    def _copy(self, unstarted: list[Held]) -> list[tuple[Held, StreamlogError]]:
+        """Replace jobs by copies. Return those that are still held, with the reasons."""
+        failed = []
+        for topic in sorted({held.job.topic for held in unstarted}):
+            batch = [held for held in unstarted if held.job.topic == topic]
+            jobs = [(held.job, held.is_suspect) for held in batch]
+            try:
+                errors = enqueue_again(self._cluster, self.group_id, jobs, self._copy_bytes_max(topic))
+            except StreamlogError as error:
+                errors = dict.fromkeys(range(len(batch)), error)
+            for index, held in enumerate(batch):
+                if index in errors:
+                    failed.append((held, errors[index]))
+                else:
+                    self.finish(held, ACCEPT)
+        return failed
 
     def close(self) -> None:
         """Give up all jobs and leave the group. Call this without the lock, after the last member has left."""
@@ -277,6 +397,8 @@ class SharePool:
         call_all([self._service.stop, self._drain, *closes, self._stop_retries, self.log.flush])
 
     def _drain(self) -> None:
+        self._is_closing, latest_ms = True, self._now_ms() + HOLD_MS_MAX
+        self._delayed = [(min(due_ms, latest_ms), held) for due_ms, held in self._delayed]
         for client in self._clients:
             if client.fetching_ms is not None:
                 self._poll(client)

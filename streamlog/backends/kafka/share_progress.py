@@ -48,6 +48,7 @@ class ShareProgress:
         self._ask = DirectRequests(connection).ask_coordinator
         self._state: object = None
         self._state_ms = 0
+        self._has_checked_topics = False
 
     def stored(self) -> dict[TopicPartition, tuple[int, int]]:
         """Return the start offset and the lag of each partition that the group knows. Either may be -1."""
@@ -105,6 +106,11 @@ class ShareProgress:
         """Return whether the topics of an idle pool have no unfinished job, and no retry is scheduled."""
         backlogs, retries = self.backlogs(pool.topics), retries_of(self._cluster, self._group_id)
         if retries.status().count:
+            if not self._has_checked_topics and {tp.topic for tp in self.stored()} - set(pool.topics):
+                pool.log.warn(
+                    "other topics", "stop_at_end also waits for retries in the group's other topics"
+                )
+            self._has_checked_topics = True
             return False
         lagging = {tp: backlog for tp, backlog in backlogs.items() if backlog.lag}
         if lagging and not self._has_only_gaps(pool, lagging):

@@ -80,12 +80,15 @@ class Schedule:
         delay: float | str | timedelta | None = None,
         at: datetime | None = None,
         producer_options: Mapping[str, Any] | None = None,
+        ends_with_topic: bool = False,
     ) -> None:
         """Store a record that is to be written to `topic` after `delay`, or at the time `at`."""
         check_open(self._cluster)
         self._backend.check_may_write("scheduling a job")
         due_us = checked_due_us(wall_us(self._runtime), delay, at)
         job = self._writer.job(topic, value, key, headers, partition, producer_options or {})
+        if ends_with_topic:
+            job = msgspec.structs.replace(job, topic_id=self._backend.topic(topic).topic_id)
         self._writer.write(job, due_us)
         if due_us < wall_us(self._runtime) + 1000 * POLL_MS:
             self._wake()

@@ -47,6 +47,8 @@ class Job(msgspec.Struct, frozen=True, array_like=True):
     value: bytes | None
     headers: tuple[tuple[str, bytes | None], ...]
     postponements: int = 0
+    topic_id: str = ""
+    """If set, the job is dropped when its topic has been recreated."""
 
     @property
     def size_bytes(self) -> int:

@@ -50,7 +50,7 @@ class DueJob(NamedTuple):
     key: bytes
     value: bytes
     job: Job | None
-    """None if the value cannot be decoded."""
+    """None if the value cannot be decoded or, without a problem, if the job is dropped."""
     problem: str
     """The reason for postponing the job, or "" to enqueue it."""
 
@@ -76,7 +76,9 @@ class Transfer:
             try:
                 job = msgspec.msgpack.decode(value, type=Job)
                 image, target = image_of(job.topic), (job.topic, job.partition)
-                if image is None or not 0 <= job.partition < len(image.partitions):
+                if image is not None and job.topic_id not in ("", image.topic_id):
+                    job, problem = None, ""
+                elif image is None or not 0 <= job.partition < len(image.partitions):
                     problem = f"partition {job.partition} of topic {job.topic!r} does not exist"
                 elif image.partitions[job.partition].leader < 0 or now_ms < self._skipped_until_ms.get(
                     target, now_ms

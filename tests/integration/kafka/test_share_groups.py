@@ -9,6 +9,7 @@ import sys
 import threading
 import time
 from base64 import urlsafe_b64encode
+from functools import partial
 
 import pytest
 
@@ -19,7 +20,14 @@ import streamlog.aio
 from benchmarks.kafka_brokers import kafka_brokers, restart_brokers
 from streamlog import errors
 from tests.integration.kafka.broker import LIGHT, PASSWORDS
-from tests.spec.share_rules import RULES, SHORT_LOCK_MS, World, counts, raw_broker_failure
+from tests.spec.share_rules import (
+    RULES,
+    SHORT_LOCK_MS,
+    World,
+    counts,
+    raw_broker_failure,
+    raw_groups_shrink_until_the_limit,
+)
 from tests.waiting import until
 from tests.wire.wire_client import WireClient
 
@@ -32,6 +40,8 @@ def world(connected, kafka, name):
 
 @pytest.mark.parametrize("rule", [rule for rule in RULES if rule is not raw_broker_failure])
 def test_rule(rule, world):
+    if rule is raw_groups_shrink_until_the_limit:  # other clients also get the extra delivery
+        world.queue = partial(world.queue, delivery_count_limit=4)
     rule(world)
 
 
@@ -86,10 +96,11 @@ def test_workers_share_one_batch(world):
     assert counts(seen) == [(number, 1) for number in range(4)]
 
 
-def test_jobs_that_wait_longer_than_their_lock_lose_no_attempt(world):
+def test_jobs_that_wait_longer_than_their_lock_lose_no_attempt(world, caplog):
     jobs, seen = world.queue(12, record_lock_duration_ms=SHORT_LOCK_MS), []
     jobs.run(lambda job: (seen.append(job), world.pass_time(0.4)), stop_at_end=True)
     assert counts(seen) == [(number, 1) for number in range(12)]
+    assert "the topic grows" in caplog.text
 
 
 def test_handler_that_outlasts_its_lock_is_reported(world, caplog):
@@ -119,15 +130,24 @@ def test_asyncio(world, url):
     assert counts(seen) == [(0, 1), (0, 2), (1, 1)]
 
 
-def test_job_that_kills_its_worker_dies_alone(world, url):
-    world.queue(9, dead_letters=world.dead, record_lock_duration_ms=SHORT_LOCK_MS)
-    program = (
-        f"import os, streamlog; jobs = streamlog.connect({url!r}).share_group({world.name!r}, {world.name!r});"
-        "jobs.run(lambda job: job.value == b'4' and os._exit(9), workers=1, stop_at_end=True)"
+@pytest.mark.parametrize(("workers", "limit", "has_letters"), [(1, 5, True), (4, 2, False)])
+def test_job_that_kills_its_worker_dies_alone(world, url, workers, limit, has_letters):
+    dead = world.dead if has_letters else None
+    world.queue(
+        7, dead_letters=dead, delivery_count_limit=limit, record_lock_duration_ms=workers * SHORT_LOCK_MS
     )
-    codes = []
-    for _ in range(6):
-        codes.append(subprocess.run([sys.executable, "-c", program], timeout=120, check=False).returncode)
+    program = (
+        f"import os, time, streamlog; jobs = streamlog.connect({url!r}).share_group({world.name!r}, {world.name!r});"
+        "jobs.run(lambda job: os._exit(9) if job.value == b'2' else time.sleep(0.1) or os.write(1, job.value),"
+        f"workers={workers}, stop_at_end=True)"
+    )
+    runs = []
+    for _ in range(limit + 1):
+        runs.append(
+            subprocess.run(
+                [sys.executable, "-c", program], timeout=120, check=False, capture_output=True, text=True
+            )
+        )
         with WireClient(world.address()) as client:  # instead of waiting 45 s for the session to expire
             [group] = client.call("ShareGroupDescribe", 1, group_ids=[world.name])["groups"]
             for member in group["members"]:
@@ -138,7 +158,56 @@ def test_job_that_kills_its_worker_dies_alone(world, url):
                     member_id=member["member_id"],
                     member_epoch=-1,
                 )
-    assert (codes, world.letters()) == ([9] * 5 + [0], [4])
+    assert [run.returncode for run in runs] == [9] * limit + [0]
+    assert set("".join(run.stdout for run in runs)) == set("013456")
+    assert world.letters() == [2] if has_letters else "is dropped" in runs[-1].stderr
+
+
+def test_copies_fit_the_topic_and_fail_separately(world):
+    jobs = world.queue(0)
+    with world.cluster.producer(linger_ms=10_000) as producer:
+        for number in range(50):
+            producer.send(world.name, b"%d" % number + b" " * 3_000 * (number == 9), partition=0)
+    world.cluster.topic(world.name).alter_config({"max.message.bytes": 2_000})
+    jobs.run(lambda job: jobs.stop(), workers=1)
+    assert world.rest() == [(number, 1 + (number == 9)) for number in range(1, 50)]
+
+
+def test_uncopied_jobs_run_within_the_limit(world):
+    jobs, seen = world.queue(12, delivery_count_limit=2, record_lock_duration_ms=SHORT_LOCK_MS), []
+    world.cluster.topic(world.name).alter_config({"cleanup.policy": "compact"})
+    jobs.run(lambda job: (seen.append(job), world.pass_time(0.3)), workers=1, stop_at_end=True)
+    assert counts(seen) == [(number, 1) for number in range(12)]
+
+
+def test_uncopied_job_is_retried_and_its_death_is_reported(world, caplog):
+    jobs = world.queue(1, delivery_count_limit=2)
+    world.cluster.topic(world.name).alter_config({"cleanup.policy": "compact"})
+    with pytest.raises(ZeroDivisionError):
+        jobs.run(lambda job: 1 / 0, on_error="raise", backoff=1, stop_at_end=True)
+    assert "stays locked" in caplog.text and "will be dead" in caplog.text
+    assert world.rest() == [] and "is dropped" in caplog.text
+
+
+def test_retry_ends_with_its_topic(world):
+    world.queue(1)
+    with world.consumer() as consumer:
+        consumer.acknowledge(consumer.poll(30), "release", delay=4)
+    world.cluster.delete_topic(world.name)
+    world.cluster.create_topic(world.name, partitions=2)
+    assert world.rest() == []
+
+
+def test_missing_topic_other_retries_and_deletion_are_reported(world, caplog):
+    jobs = world.queue(1)
+    with world.consumer() as consumer:
+        consumer.acknowledge(consumer.poll(30), "release", delay="1h")
+    with world.cluster.share_group(world.name, "missing-jobs").consumer(stop_at_end=True) as consumer:
+        consumer.poll(0.1)
+    until(lambda: not jobs.status().members)
+    jobs.delete()
+    for warning in ("does not exist", "other topics", "both the originals and the copies"):
+        assert warning in caplog.text
 
 
 def test_unsupported_acknowledgements_raise_and_keep_the_job(world):
