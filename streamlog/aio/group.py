@@ -293,7 +293,7 @@ class TaskRun(Run):
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
         except asyncio.CancelledError:
-            self.is_stopping = True  # in case a handler suppresses its cancellation
+            self.is_stopping = self.is_cancelled = True  # in case a handler suppresses its cancellation
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)

@@ -106,10 +106,11 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor):
     ) -> None:
         """Accept, release, reject or renew jobs, and wait until that is stored.
 
-        If the call is cancelled, the outcome may still be stored.
+        If the call is cancelled, the outcome is still sent, so that the next poll does not accept the job.
         """
         jobs = list(job) if isinstance(job, Iterable) else job
-        await self._calls.call(lambda blocking: blocking.acknowledge(jobs, outcome, delay=delay))
+        call = self._calls.call(lambda blocking: blocking.acknowledge(jobs, outcome, delay=delay))
+        await asyncio.shield(call)
 
     async def commit(self) -> None:
         """In implicit mode, accept the jobs that were delivered, and wait until that is stored."""

@@ -201,5 +201,5 @@ class _Worker(QueueWorker):
             return False
         with suppress(asyncio.CancelledError):
             await asyncio.sleep(0)  # if all tasks were cancelled together, the run notices it meanwhile
-            return not self._run.is_stopping
+            return not self._run.is_cancelled
         return False

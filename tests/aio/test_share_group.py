@@ -219,3 +219,15 @@ async def test_handler_that_awaits_a_cancelled_task_fails_only_its_job():
     async with queue(4) as (_, group):
         report = await group.run(handle, backoff=0, stop_at_end=True)
         assert (report.records, report.skipped) == (4, 1)
+
+
+@in_loop
+async def test_cancelled_release_is_not_an_acceptance():
+    async with queue(20) as (_, group), group.consumer() as consumer:
+        jobs = await consumer.poll()
+        tasks = [asyncio.ensure_future(consumer.acknowledge(job, "release", delay=600)) for job in jobs]
+        await asyncio.sleep(0)
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+        assert await consumer.poll(0) == [] and (await group.status()).delayed == 20

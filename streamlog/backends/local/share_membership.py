@@ -223,7 +223,7 @@ class LocalShareMembership:
                 delivery.dead += [(job, acquired.cause) for job in jobs]
             else:
                 delivery.jobs += jobs
-            if acquired.cause or count > 1:
+            if (acquired.cause or count > 1) and log.partition.config.compacts:
                 delivery.compacted += end - offset - len(jobs)
             for present in [*(job.offset for job in jobs), end] if len(jobs) < end - offset else ():
                 if offset < present:

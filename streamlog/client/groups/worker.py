@@ -102,7 +102,7 @@ class Run:
         )
         self.workers = workers
         self.letters: DeadLetters | None = None
-        self.is_stopping = False
+        self.is_stopping = self.is_cancelled = False
         self.recorder = HandlerRecorder(group_id, clock, self.has_output)
         self.log = LimitedLog("streamlog.consumer", f"group {group_id!r}", clock)
 

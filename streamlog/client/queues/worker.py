@@ -162,6 +162,8 @@ class QueueWorker:
 
     async def _after_error(self, job: Job, error: Exception) -> _Attempt:
         policy = self._run.policy
+        if self._run.is_cancelled:
+            return RETURN, 0, None, error
         if job.delivery_count >= min(
             policy.retries + 1, self._engine.membership.group_config.delivery_count_limit
         ):

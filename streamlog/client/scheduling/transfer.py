@@ -75,11 +75,15 @@ class Transfer:
             job, problem = None, self._rejected.get(key, "")
             try:
                 job = msgspec.msgpack.decode(value, type=Job)
-                image, target = image_of(job.topic), (job.topic, job.partition)
+                if (
+                    image := image_of(job.topic)
+                ) is not None:  # it may have been recreated with fewer partitions
+                    job = msgspec.structs.replace(job, partition=job.partition % len(image.partitions))
+                target = job.topic, job.partition
                 if image is not None and job.topic_id not in ("", image.topic_id):
                     job, problem = None, ""
-                elif image is None or not 0 <= job.partition < len(image.partitions):
-                    problem = f"partition {job.partition} of topic {job.topic!r} does not exist"
+                elif image is None:
+                    problem = f"topic {job.topic!r} does not exist"
                 elif image.partitions[job.partition].leader < 0 or now_ms < self._skipped_until_ms.get(
                     target, now_ms
                 ):

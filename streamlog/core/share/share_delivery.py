@@ -3,7 +3,8 @@
 1. In each partition, released records that are due come before new ones.
 2. From half the delivery limit on, records are delivered in ever smaller groups, and alone on the last attempt.
 3. A suspect, whose holder's process died, is delivered alone. On its last attempt, it is the only record of
-   the group in its process, so that a crash identifies it.
+   the group in its process, so that a crash identifies it. If no process becomes free in time, it runs
+    alongside older records, and a crash does not count.
 4. Records that wait for a retry hold no lock, and so delay no others until there are `WAITING_SPANS_MAX`.
 """
 
@@ -49,7 +50,7 @@ def _isolating_suspects(draft: ShareDraft, incarnation: str, ranges: list[LogRan
     for log in ranges:
         waiting = draft.partitions[log.partition].waiting
         if waiting and waiting[0].is_suspect and waiting[0].deliveries >= limit - 1:
-            return [] if held else [log]
+            return [] if held and draft.wall_ms < waiting[0].expires_ms else [log]
     return ranges
 
 

@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from streamlog.record import TopicPartition
 
 GRACE_MS: Final = 2_000
+DRAIN_MS: Final = 5_000
+"""How long a busy process gets no jobs, so that it becomes free for the last attempt of a suspect."""
 SUSPECT_DUE_MS: Final = -1
 """Sorts suspects before all other waiting records."""
 
@@ -264,7 +266,11 @@ class ShareDraft:
     def end_process(self, incarnation: str) -> None:
         """Remove the members of a dead process. A record dies with it only if it was the process's only one."""
         own = [name for name, member in self.members.items() if member.incarnation == incarnation]
-        was_alone = sum(map(len, self.held_in_process(incarnation))) == 1
+        count = sum(map(len, self.held_in_process(incarnation)))
+        was_alone = count == 1
+        if count:
+            text = f"a process died while it held {plural(count, 'job')}, which may run again"
+            self.warnings.append(("dead processes", text))
         limit = self.config.delivery_count_limit
 
         def change(span: Span) -> Span:
@@ -272,7 +278,14 @@ class ShareDraft:
                 return span
             if span.cause or (was_alone and span.deliveries >= limit):
                 return self.released(span, "its worker's process died")
-            return Span(SUSPECT_DUE_MS, span.first, span.end, min(span.deliveries, limit - 1), True)
+            return Span(
+                SUSPECT_DUE_MS,
+                span.first,
+                span.end,
+                min(span.deliveries, limit - 1),
+                True,
+                expires_ms=self.wall_ms + DRAIN_MS,
+            )
 
         self.change_held(change)
         for member_id in own:

@@ -30,6 +30,7 @@ class Span(msgspec.Struct, frozen=True, order=True, array_like=True, gc=False):
     sequence: int = 0
     """The sequence number of the member's request that acquired the records."""
     expires_ms: int = 0
+    """The end of the lock. For a waiting suspect, the wall-clock time until which it waits for a free process."""
     has_grace: bool = False
     """Whether the holder gets one more chance to renew the lock when it expires, and after each pause."""
     is_in_grace: bool = False

@@ -357,3 +357,10 @@ def test_request_outlasts_a_jump_of_the_clock(clock, monkeypatch):
         with queue(cluster).consumer() as consumer:
             monkeypatch.setattr(backend_of(cluster), "call_share", time_out)
             assert counts(consumer.poll()) == [(0, 1)]
+
+
+def test_scheduled_job_outlives_its_partition(cluster):
+    queue(cluster).schedule("jobs", b"1", delay=0, partition=1)
+    cluster.delete_topic("jobs")
+    cluster.create_topic("jobs", partitions=1)
+    assert queue(cluster).run(id, stop_at_end=True).records == 1

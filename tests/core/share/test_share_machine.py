@@ -111,3 +111,13 @@ def test_waiting_retries_are_limited(monkeypatch):
     group = Group()
     failed = [(tp, offset, events.RELEASE, 1_000) for tp, offset, _ in group.fetch("a", 2)]
     assert group.fetch("a", 1, failed) == [(T1, 0, 1)]
+
+
+def test_suspect_does_not_wait_for_a_job_that_never_ends():
+    group = Group(delivery_count_limit="2")
+    group.fetch("a1", 1)
+    group.fetch("b1", 1)
+    group.send(events.EndProcess("b"))
+    assert group.fetch("a2", 1) == []
+    group.now_ms += 5_000
+    assert group.fetch("a2", 1) == [(T0, 1, 2)]
