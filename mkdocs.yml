@@ -140,6 +140,7 @@ nav:
       - internals/journal.md
       - internals/replication.md
       - internals/groups.md
+      - internals/share-groups.md
       - internals/transactions.md
       - internals/sharing.md
       - internals/simulation.md
