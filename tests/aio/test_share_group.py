@@ -231,3 +231,13 @@ async def test_cancelled_release_is_not_an_acceptance():
             task.cancel()
         await asyncio.wait(tasks)
         assert await consumer.poll(0) == [] and (await group.status()).delayed == 20
+
+
+@in_loop
+async def test_stopped_run_returns_although_a_handler_raises_cancelled_error():
+    async def handle(job):
+        group.stop()
+        raise asyncio.CancelledError
+
+    async with queue(2) as (_, group):
+        assert (await group.run(handle, retries=0)).skipped == 1

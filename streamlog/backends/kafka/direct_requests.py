@@ -107,7 +107,8 @@ class DirectRequests:
                 if protocol.endswith("SSL"):
                     link = stack.enter_context(self._tls().wrap_socket(link, server_hostname=address[0]))
                 served = {
-                    one["api_key"]: one["max_version"] for one in _send(link, "ApiVersions", 0)["api_keys"]
+                    known["api_key"]: known["max_version"]
+                    for known in _send(link, "ApiVersions", 0)["api_keys"]
                 }
                 if served.get(_key_of(api), -1) < version:
                     raise UnsupportedOperationError(

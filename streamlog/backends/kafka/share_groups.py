@@ -66,7 +66,9 @@ class KafkaShareGroups:
 
     def _own_options(self, group_id: str) -> dict[str, str]:
         return {
-            name: one.value for name, one in self._options(group_id).items() if one.source == GROUP_SOURCE
+            name: entry.value
+            for name, entry in self._options(group_id).items()
+            if entry.source == GROUP_SOURCE
         }
 
     def config(self, group_id: str) -> ShareGroupConfig:

@@ -71,7 +71,9 @@ class ShareProgress:
         with self._connection.together():
             images = filter(None, (find_topic(self._cluster, topic) for topic in topics))
             tps = [
-                TopicPartition(one.name, number) for one in images for number in range(len(one.partitions))
+                TopicPartition(image.name, number)
+                for image in images
+                for number in range(len(image.partitions))
             ]
             return {tp: self._connection.view(tp) for tp in tps}
 

@@ -35,7 +35,7 @@ METADATA_CHECK_MS: Final = 200
 RETRY_MS: Final = 20
 TRANSACTION_WAIT_MS: Final = 1_000
 RANGES_AGE_MS_MAX: Final = 20
-"""How long a busy worker reuses the bounds of the logs. In a guest, reading them is half the cost of a fetch."""
+"""A busy worker reuses the bounds of the logs this long. In a guest, they are half the cost of a fetch."""
 DELAY_MS_MAX: Final = 2**62
 """Keeps the time of a retry within 64 bits."""
 

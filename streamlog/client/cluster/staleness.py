@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
@@ -37,7 +37,7 @@ class CheckSchedule:
 
     def __init__(self, cluster: Cluster) -> None:
         self._clock = SystemClock()
-        self._is_kafka = backend_of(cluster).directory.location.startswith("kafka://")
+        self._is_kafka = is_remote(cluster)
         self._has_unchecked_records = False
         self._next_check_ms = self._clock.monotonic_ms() + CHECK_SECONDS * 1000
 

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 GRACE_MS: Final = 2_000
 DRAIN_MS: Final = 5_000
-"""How long a busy process gets no jobs, so that it becomes free for the last attempt of a suspect."""
+"""A busy process gets no jobs for this long, so that it becomes free for the last attempt of a suspect."""
 SUSPECT_DUE_MS: Final = -1
 """Sorts suspects before all other waiting records."""
 

@@ -364,3 +364,25 @@ def test_scheduled_job_outlives_its_partition(cluster):
     cluster.delete_topic("jobs")
     cluster.create_topic("jobs", partitions=1)
     assert queue(cluster).run(id, stop_at_end=True).records == 1
+
+
+@pytest.mark.exclusive("limits the store")
+def test_full_store_stops_only_the_scheduled_jobs(tmp_path, caplog):
+    with streamlog.open(tmp_path, sync="off", disk_bytes_max=8 << 20) as cluster:
+        cluster.create_topic("jobs", partitions=2)
+        jobs, sent = cluster.share_group("workers", "jobs"), []
+        jobs.schedule("jobs", b"due", delay=0)
+        with pytest.raises(errors.StoreFullError), cluster.producer() as producer:
+            while True:
+                sent.append(producer.send("jobs", bytes(20_000)).result())
+        assert jobs.run(id, stop_at_end=True).records == len(sent) > 0
+        assert "were not enqueued" in caplog.text
+
+
+def test_scheduled_jobs_run_if_the_parent_process_had_their_index(cluster, monkeypatch):
+    def inherited(*_):
+        raise errors.StoreForkedError("the store was opened before the fork")
+
+    monkeypatch.setattr(streamlog.Cluster, "state_store", inherited)
+    queue(cluster).schedule("jobs", b"1", delay=0)
+    assert queue(cluster).run(id, stop_at_end=True).records == 1
