@@ -22,6 +22,7 @@ MAKERS: dict[str, Callable[[Any], Any]] = {
     "Cluster": lambda cluster: cluster,
     "Producer": lambda cluster: cluster.producer(),
     "Consumer": lambda cluster: cluster.consumer_group("g", ["orders"]).consumer(),
+    "ShareConsumer": lambda cluster: cluster.share_group("g", ["orders"]).consumer(),
 }
 
 
@@ -41,7 +42,7 @@ def test_all_async_context_managers_and_iterators_are_covered() -> None:
     entered = {name for name in streamlog.aio.__all__ if hasattr(getattr(streamlog.aio, name), "__aenter__")}
     assert entered == set(MAKERS) - {"open", "connect"}
     iterated = {name for name in streamlog.aio.__all__ if hasattr(getattr(streamlog.aio, name), "__aiter__")}
-    assert iterated == {"Consumer"}
+    assert iterated == {"Consumer", "ShareConsumer"}
 
 
 @in_loop
@@ -53,6 +54,8 @@ async def test_plain_for_suggests_async_for() -> None:
                 raise AssertionError("iterated")
         with pytest.raises(TypeError, match="use `async for`"):
             list(consumer)
+        with pytest.raises(TypeError, match="use `async for`"):
+            list(MAKERS["ShareConsumer"](cluster))
 
 
 @in_loop

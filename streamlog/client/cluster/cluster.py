@@ -18,9 +18,9 @@ from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.cluster.listening import ListenerMixin
 from streamlog.client.cluster.monitoring import MonitoringMixin
 from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.cluster.queues import HasShareGroups
 from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.schemas import HasSchemas
-from streamlog.client.cluster.share_groups import HasShareGroups
 from streamlog.client.cluster.sql import HasSql
 from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.consuming.consumer import Consumer, consumer_handle, engine_of

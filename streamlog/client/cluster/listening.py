@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
-from streamlog.client.cluster.share_groups import SHARE_GROUP
+from streamlog.client.cluster.queues import SHARE_GROUP
 
 if TYPE_CHECKING:
     from typing_extensions import Self

@@ -9,6 +9,7 @@ import pytest
 
 from streamlog.broker.requests import api
 from streamlog.core.group import group_events as events
+from streamlog.core.share.share_events import DescribeShareGroup
 from streamlog.core.transaction import transaction_events
 from tests.broker.builders import batch_of
 
@@ -19,6 +20,7 @@ VALUES: list[Any] = [
     api.ExpireTransactionalId(1),
     api.MarkersWritten(7, 2, [("t", 0)]),
     api.EndTxn(7, 0, True),
+    api.ShareRequest("g", DescribeShareGroup()),
     api.TransactionRequest("t-1", api.EndTxn(7, 0, False)),
     api.Produce([("t", 0, batch_of(b"x", timestamp=1))]),
     api.Produced(5, -1, 0),

@@ -118,7 +118,7 @@ def test_other_version_is_rejected_with_both_versions(directory, monkeypatch):
     directory.remote()
     monkeypatch.setattr(frames, "PROTOCOL", 99)
     monkeypatch.setattr(guest, "VERSION", "9.9.9")
-    with pytest.raises(UnsupportedVersionError, match=rf"{VERSION} \(protocol 2\).*9\.9\.9 \(protocol 99\)"):
+    with pytest.raises(UnsupportedVersionError, match=rf"{VERSION} \(protocol 3\).*9\.9\.9 \(protocol 99\)"):
         directory.owner()
 
 
