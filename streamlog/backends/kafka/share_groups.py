@@ -166,7 +166,7 @@ class KafkaShareGroups:
                     pool.log.warn("missing topics", message, topic)
             with pool.lock:
                 pool.config, records_max = group_config, config.max_poll_records
-                pool.add_client(min(records_max, WORKER_RECORDS_MAX) if is_worker else records_max)
+                pool.connect(min(records_max, WORKER_RECORDS_MAX) if is_worker else records_max)
         except BaseException:
             self._leave(key)
             raise

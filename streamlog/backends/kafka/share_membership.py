@@ -132,7 +132,7 @@ class KafkaShareMembership:
         pool.commit_or_warn()
 
     def wait(self, timeout_ms: int) -> None:
-        """Pause briefly, since a blocking poll could serve only one client and could not be woken."""
+        """Pause briefly, since a blocking poll could not be woken."""
         self._waiter.wait(min(timeout_ms, self._pause_ms))
         self._pause_ms = min(self._pause_ms + 1, PAUSE_MS_MAX)
 

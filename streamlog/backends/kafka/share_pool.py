@@ -1,12 +1,12 @@
-"""The librdkafka share consumers of one consumer or of all workers, and the jobs that they have acquired.
+"""The librdkafka share consumer of one consumer or of all workers, and the jobs that it has acquired.
 
-    brokers --> clients --> ready --take--> a member --finish, delay--> the client that acquired the job
+    brokers --> the client --> ready --take--> a member --finish, delay--> the client
 
-A client acquires whole batches, cannot renew a lock, and fetches only after all its jobs are acknowledged.
-Workers therefore add one client each to a common pool, and take jobs from any of them.
+The client acquires whole batches, cannot renew a lock, and fetches only after all its jobs are acknowledged.
+Workers still share one client: with several, one crash of their process can cost a job several attempts.
 
 Invariants:
- 1. The pool is used only under its `lock`, because the clients are not thread-safe.
+ 1. The pool is used only under its `lock`, because the client is not thread-safe.
  2. A job starts in the first third of its lock. After that it is replaced by a copy, so it loses no attempt.
  3. A replaced job is accepted only after its copy is stored.
  4. Workers run the last two attempts of a suspect, a job that may have killed a worker, with no other job.
@@ -54,8 +54,6 @@ HOLD_MS_MAX: Final = 1_000
 """During a shorter delay than this, a job stays locked instead of being copied."""
 NEIGHBORS_MAX: Final = 32
 """The most jobs that are copied before a suspect's last attempt. The total cost grows with its square."""
-SETTLE_MS: Final = 300
-"""The time within which a client that is still fetching acquires new copies."""
 RELEASED_MAX: Final = 20_000
 _INAPPLICABLE: Final = (
     "allow.auto.create.topics",
@@ -71,21 +69,10 @@ _INAPPLICABLE: Final = (
 """The connection options that a share consumer rejects."""
 
 
-class Client(msgspec.Struct, eq=False):
-    """A librdkafka share consumer."""
-
-    consumer: Any
-    unacknowledged: int = 0
-    has_outcomes: bool = False
-    fetching_ms: int | None = None
-    """The time of the last poll, if it was empty. The client then acquires jobs in the background."""
-
-
 class Held(msgspec.Struct, frozen=True, eq=False):
     """An acquired job, with the earliest time at which its lock may have begun."""
 
     job: Job
-    client: Client
     since_ms: int
     deliveries: int
     """The broker's count for this offset."""
@@ -95,7 +82,7 @@ class Held(msgspec.Struct, frozen=True, eq=False):
 
 
 class SharePool:
-    """The clients and the jobs of one or more members."""
+    """The client and the jobs of one or more members."""
 
     def __init__(
         self,
@@ -115,12 +102,15 @@ class SharePool:
         self.error: StreamlogError | None = None
         """An error for the next member that fetches."""
         self._cluster, self._connection, self._now_ms = cluster, connection, self.runtime.clock.monotonic_ms
-        self._clients: list[Client] = []
+        self._client: Any = None
+        self._unacknowledged, self._has_outcomes = 0, False
+        self._fetching_ms: int | None = None
+        """The time of the last poll, if it was empty. The client then acquires jobs in the background."""
         self._delayed: list[tuple[int, Held]] = []
         self._copy_limits: dict[str, int] = {}
         self._released: dict[tuple[str, int, int, int], tuple[int, bool]] = {}
         """The `delivery_count` and `is_suspect` of the deliveries that follow this pool's own releases."""
-        self._locked_until_ms = self._settled_ms = 0
+        self._locked_until_ms = 0
         self._runs_alone = self._is_closing = False
         self._service = Service(self.runtime, "streamlog-share", self._check)
         self._stop_retries = retries_of(cluster, group_id).start()
@@ -134,12 +124,12 @@ class SharePool:
 
     @property
     def is_idle(self) -> bool:
-        return not any(client.unacknowledged for client in self._clients)
+        return not self._unacknowledged
 
     @property
     def _is_running(self) -> bool:
         """Whether a member has a job that may still be locked."""
-        held = sum(client.unacknowledged for client in self._clients)
+        held = self._unacknowledged
         return held > len(self.ready) + len(self._delayed) and self._now_ms() < self._locked_until_ms
 
     def is_expired(self, held: Held) -> bool:
@@ -147,9 +137,9 @@ class SharePool:
 
     # -- acquiring -------------------------------------------------------------------------------------------
 
-    def add_client(self, records_max: int) -> None:
-        """Create a client, unless there is one for each member."""
-        if len(self._clients) >= self.members:
+    def connect(self, records_max: int) -> None:
+        """Create the client, unless it exists."""
+        if self._client is not None:
             return
         options = {
             "check.crcs": True,
@@ -160,46 +150,43 @@ class SharePool:
             "max.poll.records": records_max,
             "share.acknowledgement.mode": "explicit",
         }
-        self._clients.append(Client(self._connection.create_client(_share_consumer, options)))
-        self._clients[-1].consumer.subscribe(list(self.topics))
+        self._client = self._connection.create_client(_share_consumer, options)
+        self._client.subscribe(list(self.topics))
         self._service.wake()
 
     def fill(self) -> None:
-        """Fetch without waiting, unless jobs are ready or one is running alone."""
-        if self.ready or (self._runs_alone and self._is_running):
-            return
-        for client in self._clients:
-            if not client.unacknowledged:
-                self._poll(client)
+        """Fetch without waiting, if all jobs are acknowledged."""
+        if not self._unacknowledged:
+            self._poll()
 
-    def _poll(self, client: Client) -> None:
+    def _poll(self) -> None:
         now_ms = self._now_ms()
-        since_ms, client.fetching_ms = client.fetching_ms or now_ms, now_ms
+        since_ms, self._fetching_ms = self._fetching_ms or now_ms, now_ms
         try:
-            messages = client.consumer.poll(0)
+            messages = self._client.poll(0)
         except KafkaException as error:
             self._report(kafka_error_of(error))
             return
         acquired = []
         for message in messages:
-            client.fetching_ms = None
+            self._fetching_ms = None
             if message.error() is not None:  # librdkafka acknowledges an unreadable record itself
                 self._report(message.error())
-            elif held := self._held(record_of(message), client, since_ms, message.delivery_count()):
+            elif held := self._held(record_of(message), since_ms, message.delivery_count()):
                 acquired.append(held)
             else:
-                client.consumer.acknowledge(message)
-                client.has_outcomes = True
-        client.unacknowledged = len(acquired)
+                self._client.acknowledge(message)
+                self._has_outcomes = True
+        self._unacknowledged = len(acquired)
         self.acquired += len(acquired)
         self.ready += acquired
 
-    def _held(self, record: Record, client: Client, since_ms: int, deliveries: int) -> Held | None:
+    def _held(self, record: Record, since_ms: int, deliveries: int) -> Held | None:
         if (job := job_of(self.group_id, record, deliveries)) is None:
             return None
         if known := self._released.pop((*place_of(job), deliveries), None):
-            return Held(replace(job, delivery_count=known[0]), client, since_ms, deliveries, known[1])
-        return Held(job, client, since_ms, deliveries, deliveries > 1 or is_suspect_copy(record))
+            return Held(replace(job, delivery_count=known[0]), since_ms, deliveries, known[1])
+        return Held(job, since_ms, deliveries, deliveries > 1 or is_suspect_copy(record))
 
     def take(self, is_worker: bool) -> Held | None:
         """Remove and return a ready job, if one may start now."""
@@ -211,8 +198,10 @@ class SharePool:
             self.ready[-1] if is_worker and first.is_suspect and first.job.delivery_count % 2 == 0 else first
         )
         runs_alone = is_worker and held.is_suspect and limit - 1 <= held.job.delivery_count <= limit
-        if runs_alone and (self._is_running or not self._protect_neighbors(held)):
-            return None
+        if runs_alone:
+            if self._is_running:
+                return None
+            self._protect_neighbors(held)
         self.ready.remove(held)
         self._runs_alone = runs_alone
         self._locked_until_ms = max(
@@ -220,8 +209,8 @@ class SharePool:
         )
         return held
 
-    def _protect_neighbors(self, suspect: Held) -> bool:
-        """Replace the ready jobs that would die with a suspect. Return whether it may start."""
+    def _protect_neighbors(self, suspect: Held) -> None:
+        """Replace the ready jobs that would die with a suspect."""
         limit = self.config.delivery_count_limit
         others = [
             held
@@ -231,11 +220,6 @@ class SharePool:
         if 0 < len(others) <= NEIGHBORS_MAX:
             self.ready = deque(held for held in self.ready if held not in others)
             self.ready += [replace(held, is_kept=True) for held, _ in self._copy(others)]
-            if any(client.fetching_ms is not None for client in self._clients):
-                self._settled_ms = self._now_ms() + SETTLE_MS
-        return self._now_ms() >= min(
-            self._settled_ms, suspect.since_ms + self.config.record_lock_duration_ms // 4
-        )
 
     def _report(self, cause: KafkaError) -> None:
         context = f"share group {self.group_id!r} could not fetch jobs"
@@ -249,10 +233,10 @@ class SharePool:
 
     def finish(self, held: Held, outcome: int) -> None:
         """Accept or release a job with the next `commit`."""
-        job, client = held.job, held.client
-        client.consumer.acknowledge_offset(job.topic, job.partition, job.offset, outcome)
-        client.unacknowledged -= 1
-        client.has_outcomes = True
+        job = held.job
+        self._client.acknowledge_offset(job.topic, job.partition, job.offset, outcome)
+        self._unacknowledged -= 1
+        self._has_outcomes = True
 
     def release(self, held: Held, *, was_started: bool) -> None:
         """Release a job, and remember why in case it returns to this pool."""
@@ -288,10 +272,10 @@ class SharePool:
     def commit(self) -> dict[TopicPartition, StreamlogError]:
         """Send the outcomes, and return the errors."""
         errors = {}
-        for client in [client for client in self._clients if client.has_outcomes]:
-            client.has_outcomes = False
+        if self._has_outcomes:
+            self._has_outcomes = False
             try:
-                results = client.consumer.commit_sync(self._connection.request_seconds)
+                results = self._client.commit_sync(self._connection.request_seconds)
             except KafkaException as error:
                 raise self._connection.translated(error, "jobs could not be acknowledged") from error
             for partition, failure in results.items():
@@ -327,9 +311,8 @@ class SharePool:
 
     def _maintain(self, age_ms_max: int) -> None:
         """Collect background fetches, end short delays, and give up the ready jobs of at least this age."""
-        for client in self._clients:
-            if client.fetching_ms is not None:
-                self._poll(client)
+        if self._fetching_ms is not None:
+            self._poll()
         now_ms = self._now_ms()
         for due_ms, held in self._delayed:
             if due_ms <= now_ms:
@@ -393,19 +376,12 @@ class SharePool:
 
     def close(self) -> None:
         """Give up all jobs and leave the group. Call this without the lock, after the last member has left."""
-        closes = [partial(self._connection.close_client, client.consumer) for client in self._clients]
+        closes = [] if self._client is None else [partial(self._connection.close_client, self._client)]
         call_all([self._service.stop, self._drain, *closes, self._stop_retries, self.log.flush])
 
     def _drain(self) -> None:
         self._is_closing, latest_ms = True, self._now_ms() + HOLD_MS_MAX
         self._delayed = [(min(due_ms, latest_ms), held) for due_ms, held in self._delayed]
-        for client in self._clients:
-            if client.fetching_ms is not None:
-                self._poll(client)
-        # A client that is still fetching would acquire the jobs that the others give up.
-        for client in [client for client in self._clients if client.fetching_ms is not None]:
-            self._clients.remove(client)
-            self._connection.close_client(client.consumer)
         self._maintain(0)
         while self._delayed:
             self.runtime.waiter().wait(CHECK_MS)

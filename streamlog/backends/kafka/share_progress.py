@@ -130,9 +130,7 @@ class ShareProgress:
             for topic in member["assignment"]["topic_partitions"]
             for number in topic["partitions"]
         }
-        is_alone = len(members) <= pool.members and all(
-            member["client_id"] == pool.client_id for member in members
-        )
+        is_alone = len(members) <= 1 and all(member["client_id"] == pool.client_id for member in members)
         state = (lagging, is_alone, pool.acquired)
         if state != self._state or not assigned.issuperset(lagging):
             self._state, self._state_ms = state, now_ms

@@ -130,11 +130,14 @@ def test_asyncio(world, url):
     assert counts(seen) == [(0, 1), (0, 2), (1, 1)]
 
 
-@pytest.mark.parametrize(("workers", "limit", "has_letters"), [(1, 5, True), (4, 2, False)])
+@pytest.mark.parametrize(("workers", "limit", "has_letters"), [(1, 5, True), (4, 2, False), (8, 5, True)])
 def test_job_that_kills_its_worker_dies_alone(world, url, workers, limit, has_letters):
     dead = world.dead if has_letters else None
     world.queue(
-        7, dead_letters=dead, delivery_count_limit=limit, record_lock_duration_ms=workers * SHORT_LOCK_MS
+        7,
+        dead_letters=dead,
+        delivery_count_limit=limit,
+        record_lock_duration_ms=min(workers, 4) * SHORT_LOCK_MS,
     )
     program = (
         f"import os, time, streamlog; jobs = streamlog.connect({url!r}).share_group({world.name!r}, {world.name!r});"
