@@ -30,7 +30,13 @@ def test_no_thread_is_started_without_queues(monkeypatch: pytest.MonkeyPatch) ->
         assert not [name for name in cluster.metrics() if name.startswith(queue_reports.MBEAN)]
 
 
-@pytest.mark.parametrize(("fault", "repair"), [("crash", "start"), ("pause", "resume")])
+@pytest.mark.parametrize(
+    ("fault", "repair"),
+    [
+        ("crash", "start"),
+        pytest.param("pause", "resume", marks=pytest.mark.exclusive("a guest can still read the store")),
+    ],
+)
 def test_metrics_do_not_wait_for_a_broker(fault: str, repair: str) -> None:
     simulation = Simulation(1)
     with streamlog.open(":memory:", brokers=2, sync="off", runtime=simulation) as cluster:
