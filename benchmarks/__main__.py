@@ -69,7 +69,9 @@ def main(arguments: list[str]) -> int:
         for bench in benches:
             print(f"{bench.group:11} {bench.name}: {'; '.join(one.name for one in bench.contestants)}")
         if not options.what:
-            print("nexmark     q0 to q22: streamlog; Flink (see python -m benchmarks nexmark --help)")
+            print(
+                "nexmark     q0 to q22, q3_tables: streamlog; Flink (see python -m benchmarks nexmark --help)"
+            )
         return 0
     known = {one.name for bench in BENCHES for one in bench.contestants}
     for name in options.only:

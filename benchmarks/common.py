@@ -6,6 +6,7 @@ lets those contestants run where streamlog cannot be imported.
 
 from __future__ import annotations
 
+import compileall
 import importlib
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -28,6 +29,11 @@ def library() -> Any:
     if not hasattr(module, "open"):
         raise UnavailableError("the imported streamlog module has no open() function")
     return module
+
+
+def compile_bytecode() -> None:
+    """Compile streamlog as `pip install` does. Otherwise PYTHONDONTWRITEBYTECODE slows every import."""
+    compileall.compile_dir(Path(library().__file__).parent, quiet=2)
 
 
 @contextmanager

@@ -28,7 +28,7 @@ from benchmarks.baselines import RawLmdb
 from benchmarks.harness import Bench, Cell, Contestant, Goal, Metrics, in_modes
 from benchmarks.kafka_brokers import create_kafka_topic, kafka_brokers
 from benchmarks.payload import chunks, latency_metrics, pairs
-from benchmarks.startup import TRIES, _compile_bytecode, _medians
+from benchmarks.startup import TRIES, _medians
 
 PARTITIONS = 4
 VALUE = b"v" * 100
@@ -266,7 +266,7 @@ with streamlog.open(":memory:", brokers=3) as cluster:
 
 def open_three(cell: Cell) -> Metrics:
     """Time opening an in-memory cluster, its first acks=all record and closing, in a new interpreter."""
-    _compile_bytecode()
+    common.compile_bytecode()
     return _medians(2 if cell.quick else TRIES, _OPEN_THREE)
 
 

@@ -20,10 +20,10 @@ import org.apache.flink.table.functions.LookupFunction;
 import org.apache.flink.table.functions.ScalarFunction;
 
 /**
- * Runs Flink SQL jobs for flink.py, one after the other: java NexmarkPeer SCRIPT...
+ * Runs Flink SQL jobs for flink.py, one for each line of its standard input.
  *
- * A script has one statement per line. The last is an INSERT, or a SELECT whose results are discarded. System
- * properties that start with "flink." configure Flink. After each job, a line of JSON reports the CPU time.
+ * A line has statements, separated by semicolons. The last is an INSERT, or a SELECT whose results are discarded.
+ * System properties that start with "flink." configure Flink. After each job, a line of JSON reports its times.
  */
 public class NexmarkPeer {
     /** The user-defined function of q14. It works on bytes, which spares Flink decoding the strings. */
@@ -95,7 +95,8 @@ public class NexmarkPeer {
         return processSeconds() - compilerSeconds() - ManagementFactory.getThreadMXBean().getCurrentThreadCpuTime() / 1e9;
     }
 
-    static void run(List<String> statements) throws Exception {
+    /** Runs a job, and returns its elapsed time in milliseconds, without planning. */
+    static long run(List<String> statements) throws Exception {
         var configuration = new Configuration();
         for (String name : System.getProperties().stringPropertyNames())
             if (name.startsWith("flink.")) configuration.setString(name.substring(6), System.getProperty(name));
@@ -104,18 +105,22 @@ public class NexmarkPeer {
         tables.createTemporarySystemFunction("count_char", CountChar.class);
         String last = statements.get(statements.size() - 1);
         statements.subList(0, statements.size() - 1).forEach(tables::executeSql);
-        if (last.startsWith("INSERT")) tables.executeSql(last).await();
-        else tables.sqlQuery(last).executeInsert(TableDescriptor.forConnector("blackhole").build()).await();
+        var result = last.startsWith("INSERT") ? tables.executeSql(last)
+                : tables.sqlQuery(last).executeInsert(TableDescriptor.forConnector("blackhole").build());
+        return result.getJobClient().orElseThrow().getJobExecutionResult().get().getNetRuntime();
     }
 
-    public static void main(String[] scripts) {
+    public static void main(String[] arguments) {
         try {
-            for (String script : scripts) {
+            for (var input = new Scanner(System.in); input.hasNextLine(); ) {
+                var statements = List.of(input.nextLine().split(";"));
                 double before = workSeconds();
-                run(Files.readAllLines(Path.of(script)));
-                System.out.println("{\"process_s\": " + processSeconds() + ", \"work_s\": " + (workSeconds() - before) + "}");
+                long elapsedMs = run(statements);
+                String report = "{\"process_s\": " + processSeconds() + ", \"work_s\": " + (workSeconds() - before)
+                        + ", \"elapsed_s\": " + elapsedMs / 1e3 + "}";
                 Thread.sleep(300); // The job's embedded cluster shuts down in the background.
                 System.gc();
+                System.out.println(report);
             }
         } catch (Throwable error) {
             while (error.getCause() != null) error = error.getCause();

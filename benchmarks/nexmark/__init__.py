@@ -6,5 +6,6 @@ queries      the SQL, which streamlog and Flink share
 running      one query in its own streamlog process
 checking     the comparison with DuckDB
 flink        one query in its own JVM
+tables       the medians and ratios
 command      `python -m benchmarks nexmark`
 """

@@ -1,7 +1,7 @@
 """Run one query in Apache Flink, embedded in its own JVM.
 
-The JVM runs three jobs: the query, the query again, and the query without events. The first gives the total
-CPU time and the memory. The warm time is the second job minus the third, without planning and JIT compilation.
+The first job warms the JVM up, and gives the total CPU time and the memory. Each measurement then runs the query
+again, and subtracts the time of the same job without events. CPU times also exclude planning and JIT compilation.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ from tempfile import TemporaryDirectory
 
 from benchmarks import jars
 from benchmarks.nexmark.generator import SIDE_INPUT_ROWS
-from benchmarks.nexmark.inputs import cached
-from benchmarks.nexmark.processes import Measurement, reports_of
-from benchmarks.nexmark.queries import COLUMNS, QUERIES, WATERMARK
+from benchmarks.nexmark.inputs import Inputs, cached
+from benchmarks.nexmark.processes import Measurement, Process
+from benchmarks.nexmark.queries import COLUMNS, QUERIES, TABLES, WATERMARK, time_columns
 
 VERSION = "2.1.0"
 _ARTIFACTS = (
@@ -65,31 +65,53 @@ def class_path() -> str:
     return f"{cached(home / f'classes-{zlib.crc32(source.read_bytes()):08x}', compile)}:{libraries}"
 
 
-def measure(name: str, lines: Path, scratch: Path) -> Measurement:
-    """Run a query on the JSON lines in a directory.
+class WarmFlink:
+    """A JVM that runs one query repeatedly. It is idle between measurements."""
 
-    Raises:
-        FailedError: Flink rejected the query, or its job failed.
-    """
-    with TemporaryDirectory(dir=scratch) as temporary:
-        folder = Path(temporary)
+    def __init__(self, name: str, inputs: Inputs, scratch: Path) -> None:
+        self._name, self._inputs = name, inputs
+        self._temporary = TemporaryDirectory(dir=scratch)
+        self._folder = Path(self._temporary.name)
         for kind in COLUMNS:
-            (folder / f"{kind}.jsonl").touch()
-        scripts = [folder / f"{job}.sql" for job in ("cold", "warm", "empty")]
-        for script, events in zip(scripts, (lines, lines, folder), strict=True):
-            statements = _statements(name, events, script.with_suffix(".out"))
-            script.write_text("".join(" ".join(one.split()) + "\n" for one in statements))
+            (self._folder / f"{kind}.jsonl").touch()
         options = [f"-Dflink.{key}={value}" for key, value in SETTINGS.items()]
-        options += [*_JVM_OPTIONS, f"-Djava.io.tmpdir={folder}", "-cp", class_path()]
-        (cold, warm, empty), memory_mb = reports_of(["java", *options, "NexmarkPeer", *map(str, scripts)])
-    return Measurement(warm["work_s"] - empty["work_s"], cold["process_s"], memory_mb)
+        options += [*_JVM_OPTIONS, f"-Djava.io.tmpdir={self._folder}", "-cp", class_path()]
+        self._command = ["java", *options, "NexmarkPeer"]
+        self._process: Process | None = None
+        self._total_s = 0.0
+
+    def close(self) -> None:
+        if self._process is not None:
+            self._process.close()
+        self._temporary.cleanup()
+
+    def measure(self) -> Measurement:
+        """Run the query once more.
+
+        Raises:
+            FailedError: Flink rejected the query, or its job failed.
+        """
+        if self._process is None:
+            self._process = Process(self._command)
+            self._total_s = self._run_job(self._process, self._inputs.lines())["process_s"]
+        full, empty = (
+            self._run_job(self._process, events) for events in (self._inputs.lines(), self._folder)
+        )
+        work_s, elapsed_s = (full[name] - empty[name] for name in ("work_s", "elapsed_s"))
+        return Measurement(work_s, elapsed_s, self._total_s, self._process.memory_mb)
+
+    def _run_job(self, process: Process, events: Path) -> dict[str, float]:
+        with TemporaryDirectory(dir=self._folder) as output:
+            statements = _statements(self._name, events, self._inputs.workload.timestamps, Path(output))
+            process.write(";".join(" ".join(statement.split()) for statement in statements))
+            return process.report()
 
 
-def _statements(name: str, events: Path, output: Path) -> list[str]:
+def _statements(name: str, events: Path, timestamps: str, output: Path) -> list[str]:
     statements = [
-        f"""CREATE TABLE {kind} ({columns}, {WATERMARK}) WITH ('connector'='filesystem', 'format'='json',
-        'json.timestamp-format.standard'='ISO-8601', 'path'='{(events / f"{kind}.jsonl").as_uri()}')"""
-        for kind, columns in COLUMNS.items()
+        statement
+        for table, kind in (*zip(COLUMNS, COLUMNS, strict=True), *TABLES.items())
+        for statement in _source(table, kind, events, timestamps)
     ]
     statements.append(
         f"CREATE TABLE side_input (id BIGINT, label STRING) WITH ('connector'='side-input', 'rows'='{SIDE_INPUT_ROWS}')"
@@ -99,3 +121,19 @@ def _statements(name: str, events: Path, output: Path) -> list[str]:
     log = f"""CREATE TABLE log_files ({_LOG_COLUMNS}) PARTITIONED BY (bid_day, bid_minute)
     WITH ('connector'='filesystem', 'format'='csv', 'path'='{output.as_uri()}')"""
     return [*statements, log, f"INSERT INTO log_files {QUERIES[name].select}"]
+
+
+def _source(table: str, kind: str, events: Path, timestamps: str) -> list[str]:
+    """Declare a file of events. Flink's JSON format reads no numbers as timestamps, so computed columns convert them."""
+    columns, selected = COLUMNS[kind], [column.split()[0] for column in COLUMNS[kind].split(", ")]
+    constraint = "PRIMARY KEY (id) NOT ENFORCED" if table in TABLES else WATERMARK
+    for name in time_columns(kind) if timestamps == "epoch" else ():
+        converted = f"CAST(TO_TIMESTAMP_LTZ({name}, 3) AS TIMESTAMP(3))"
+        columns = columns.replace(f"{name} TIMESTAMP(3)", f"{name} BIGINT, {name}_value AS {converted}")
+        constraint = constraint.replace(name, f"{name}_value")
+        selected[selected.index(name)] = f"{name}_value AS {name}"
+    return [
+        f"""CREATE TABLE {table}_file ({columns}, {constraint}) WITH ('connector'='filesystem', 'format'='json',
+        'json.timestamp-format.standard'='ISO-8601', 'path'='{(events / f"{kind}.jsonl").as_uri()}')""",
+        f"CREATE VIEW {table} AS SELECT {', '.join(selected)} FROM {table}_file",
+    ]

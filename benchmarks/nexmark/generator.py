@@ -30,6 +30,7 @@ CLOSING_DELAY_MS = 60_000
 START_MS = 1_767_657_570_000
 """2026-01-05 23:59:30, so that the daily reports have two days."""
 SIDE_INPUT_ROWS = 10_000
+TIMESTAMPS = {"iso": "ISO 8601 strings", "epoch": "milliseconds since the epoch"}
 
 FIRST_ID = 1_000
 HOT_SPAN = 100
@@ -57,6 +58,8 @@ class Workload(NamedTuple):
     rate: int = 10_000
     """The number of events per second of event time."""
     seed: int = 0
+    timestamps: str = "iso"
+    """One of `TIMESTAMPS`."""
 
 
 class Block(NamedTuple):
@@ -92,6 +95,7 @@ class _Generator:
 
     def __init__(self, workload: Workload) -> None:
         self._rate, self._random = workload.rate, np.random.default_rng(workload.seed)
+        self._timestamps = _iso_timestamps if workload.timestamps == "iso" else np.ndarray.tolist
         letters = self._random.integers(ord("a"), ord("z") + 1, _TEXT_CHARS, np.uint8)
         self._letters = letters.tobytes().decode()
         letters[self._random.random(_TEXT_CHARS) < 1 / 13] = ord(" ")
@@ -116,14 +120,14 @@ class _Generator:
             self._strings(letters, 3, 7, count),
             self._strings(letters, 3, 5, count),
             self._random.integers(10_000, size=(count, 4)).tolist(),
-            _timestamps(times_ms),
+            self._timestamps(times_ms),
             self._padding(200 - 60, count),
             strict=True,
         )
         return [
             f'{{"id":{id},"name":"{first} {last}","email_address":"{user}@{host}.com",'
             f'"credit_card":"{a:04} {b:04} {c:04} {d:04}","city":"{city}","state":"{state}",'
-            f'"date_time":"{time}","extra":"{extra}"}}'
+            f'"date_time":{time},"extra":"{extra}"}}'
             for id, first, last, city, state, user, host, (a, b, c, d), time, extra in rows
         ]
 
@@ -136,8 +140,8 @@ class _Generator:
             self._strings(self._words, 3, 100, count),
             initial.tolist(),
             (initial + self._prices(count)).tolist(),
-            _timestamps(times_ms),
-            _timestamps(times_ms + 1 + self._random.integers(max(1, 2 * mean_ms), size=count)),
+            self._timestamps(times_ms),
+            self._timestamps(times_ms + 1 + self._random.integers(max(1, 2 * mean_ms), size=count)),
             self._person_ids(numbers, hot_offset=0),
             self._random.integers(10, 15, count).tolist(),
             self._padding(500 - 110, count),
@@ -145,7 +149,7 @@ class _Generator:
         )
         return [
             f'{{"id":{id},"item_name":"{name}","description":"{description}","initial_bid":{initial},'
-            f'"reserve":{reserve},"date_time":"{time}","expires":"{expires}","seller":{seller},'
+            f'"reserve":{reserve},"date_time":{time},"expires":{expires},"seller":{seller},'
             f'"category":{category},"extra":"{extra}"}}'
             for id, name, description, initial, reserve, time, expires, seller, category, extra in rows
         ]
@@ -165,12 +169,12 @@ class _Generator:
             self._person_ids(numbers, hot_offset=1),
             self._prices(count).tolist(),
             map(self._channels.__getitem__, channels.tolist()),
-            _timestamps(times_ms),
+            self._timestamps(times_ms),
             self._padding(100 - 32, count),
             strict=True,
         )
         return [
-            f'{{"auction":{auction},"bidder":{bidder},"price":{price},{channel},"date_time":"{time}",'
+            f'{{"auction":{auction},"bidder":{bidder},"price":{price},{channel},"date_time":{time},'
             f'"extra":"{extra}"}}'
             for auction, bidder, price, channel, time, extra in rows
         ]
@@ -201,7 +205,7 @@ def _ids(numbers: Array, indexes: Array) -> list[int]:
     return np.where(numbers < 0, numbers, FIRST_ID + indexes).tolist()
 
 
-def _timestamps(times_ms: Array) -> list[str]:
+def _iso_timestamps(times_ms: Array) -> list[str]:
     distinct, indexes = np.unique(times_ms, return_inverse=True)
-    strings = np.datetime_as_string(distinct.astype("datetime64[ms]")).tolist()
+    strings = [f'"{text}"' for text in np.datetime_as_string(distinct.astype("datetime64[ms]"))]
     return list(map(strings.__getitem__, indexes.tolist()))

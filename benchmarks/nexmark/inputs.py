@@ -26,7 +26,7 @@ import streamlog
 from benchmarks import jars
 from benchmarks.nexmark import generator
 from benchmarks.nexmark.generator import KINDS, Block, Workload
-from benchmarks.nexmark.queries import COLUMNS
+from benchmarks.nexmark.queries import COLUMNS, TABLES, time_columns
 
 PARTITIONS_MAX = generator.CLOSING_EVENTS
 """Every partition needs a closing event."""
@@ -38,7 +38,7 @@ class Inputs:
 
     def __init__(self, workload: Workload, cache: Path | None = None) -> None:
         self.workload = workload
-        version = zlib.crc32(Path(generator.__file__).read_bytes())
+        version = zlib.crc32(Path(generator.__file__).read_bytes() + Path(__file__).read_bytes())
         name = "-".join(map(str, (*workload, f"{version:08x}")))
         self._root = (cache or jars.cache() / "nexmark") / name
 
@@ -84,9 +84,13 @@ class Inputs:
             database.execute("SET force_compression = 'uncompressed'")
             for kind, columns in COLUMNS.items():
                 types = dict(column.split() for column in columns.replace("(3)", "").split(", "))
-                source = f"read_ndjson(?, columns={types})"
-                file = str(self.lines() / f"{kind}.jsonl")
-                database.execute(f"CREATE TABLE {kind} AS FROM {source}", [file])
+                numbers = time_columns(kind) if self.workload.timestamps == "epoch" else []
+                types |= dict.fromkeys(numbers, "BIGINT")
+                selected = ", ".join(
+                    f"epoch_ms({name}) AS {name}" if name in numbers else name for name in types
+                )
+                select = f"SELECT {selected} FROM read_ndjson(?, columns={types})"
+                database.execute(f"CREATE TABLE {kind} AS {select}", [str(self.lines() / f"{kind}.jsonl")])
             rows = json.dumps([{"id": id, "label": label} for id, label in generator.side_input()])
             unnested = """UNNEST(from_json(?, '[{"id": "BIGINT", "label": "VARCHAR"}]'), recursive := true)"""
             database.execute(f"CREATE TABLE side_input AS SELECT {unnested}", [rows])
@@ -107,7 +111,7 @@ def cached(path: Path, write: Callable[[Path], None]) -> Path:
 
 def create_topics(cluster: Any, partitions: int) -> None:
     """Create the input topics, and fill the side input."""
-    for name in (*KINDS, "side_input"):
+    for name in (*KINDS, *TABLES, "side_input"):
         cluster.create_topic(name, partitions=partitions, retention_ms=-1)
     rows = generator.side_input()
     with cluster.producer() as producer:
@@ -116,8 +120,9 @@ def create_topics(cluster: Any, partitions: int) -> None:
 
 
 def send(cluster: Any, blocks: Iterable[Block]) -> None:
-    """Write events without keys to the partitions of their topics in turn."""
+    """Write events without keys to the partitions of their topics in turn, and with keys to their tables."""
     sent: Counter[str] = Counter()
+    tables = {kind: table for table, kind in TABLES.items()}
     with cluster.producer() as producer:
         for kind, times_ms, lines in blocks:
             values, count = list(map(str.encode, lines)), len(cluster.topic(kind))
@@ -127,3 +132,6 @@ def send(cluster: Any, blocks: Iterable[Block]) -> None:
                     kind, values[first::count], timestamps=times_ms[first::count], partition=partition
                 ).result()
             sent[kind] += len(values)
+            if kind in tables and values:
+                keys = [b"%d" % json.loads(value)["id"] for value in values]
+                producer.send_columns(tables[kind], values, keys, timestamps=times_ms).result()

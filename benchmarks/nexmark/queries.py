@@ -12,6 +12,8 @@ COLUMNS = {
     "bid": "auction BIGINT, bidder BIGINT, price BIGINT, channel STRING, url STRING, date_time TIMESTAMP(3), "
     "extra STRING",
 }
+TABLES = {"people": "person", "auctions": "auction"}
+"""The tables whose primary key is `id`, and the kind of event that each holds."""
 WATERMARK = "WATERMARK FOR date_time AS date_time - INTERVAL '4' SECOND"
 
 
@@ -37,6 +39,11 @@ class Query(NamedTuple):
         """Return the statement that creates the query in streamlog."""
         emit = " EMIT FINAL" if self.window_id else ""
         return f"CREATE {'TABLE' if self.is_table else 'STREAM'} {name} AS {self.select}{emit}"
+
+
+def time_columns(kind: str) -> list[str]:
+    """Return the names of the TIMESTAMP columns of a kind of event."""
+    return [column.split()[0] for column in COLUMNS[kind].split(", ") if "TIMESTAMP" in column]
 
 
 def count_char(text: str, letter: str) -> int:
@@ -66,6 +73,8 @@ _HOP = "TABLE(HOP(TABLE bid, DESCRIPTOR(date_time), INTERVAL '2' SECOND, INTERVA
 _TEN_SECONDS = "time_bucket(INTERVAL 10 SECOND, date_time)"
 _AUCTION_AND_BID = "a.*, b.auction, b.bidder, b.price, b.date_time AS bid_time, b.extra AS bid_extra"
 _CHANNEL_ID = "REGEXP_EXTRACT(url, '(&|^)channel_id=([^&]*)', 2)"
+_Q3 = """SELECT p.name, p.city, p.state, a.id FROM {} AS a INNER JOIN {} AS p ON a.seller = p.id
+    WHERE a.category = 10 AND (p.state = 'OR' OR p.state = 'ID' OR p.state = 'CA')"""
 _Q21 = """
     SELECT auction, bidder, price, channel,
         CASE WHEN LOWER(channel) = 'apple' THEN '0' WHEN LOWER(channel) = 'google' THEN '1'
@@ -81,10 +90,12 @@ QUERIES = {
         is_bounded=True,
     ),
     "q2": Query("selection", "SELECT auction, price FROM bid WHERE MOD(auction, 123) = 0", is_bounded=True),
-    "q3": Query(
-        "local item suggestion",
-        """SELECT p.name, p.city, p.state, a.id FROM auction AS a INNER JOIN person AS p ON a.seller = p.id
-        WHERE a.category = 10 AND (p.state = 'OR' OR p.state = 'ID' OR p.state = 'CA')""",
+    "q3": Query("local item suggestion", _Q3.format("auction", "person")),
+    "q3_tables": Query(
+        "the same as a foreign-key join of tables",
+        _Q3.format("auctions", "people"),
+        is_table=True,
+        reference=_Q3.format("auction", "person"),
     ),
     "q4": Query(
         "average price by category",

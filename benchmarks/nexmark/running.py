@@ -12,9 +12,9 @@ from pathlib import Path
 from typing import Any
 
 import streamlog
-from benchmarks.nexmark.processes import Measurement, reports_of
+from benchmarks.nexmark.processes import Measurement, only_report
 from benchmarks.nexmark.profiling import Sampler
-from benchmarks.nexmark.queries import COLUMNS, QUERIES, WATERMARK, count_char
+from benchmarks.nexmark.queries import COLUMNS, QUERIES, TABLES, WATERMARK, count_char
 from streamlog.errors import SqlError
 
 KILL_FRACTION = 0.3
@@ -25,24 +25,27 @@ def declare(cluster: Any) -> None:
     cluster.sql.function(count_char, returns="BIGINT")
     for kind, columns in COLUMNS.items():
         cluster.sql(f"CREATE STREAM IF NOT EXISTS {kind} ({columns}, {WATERMARK})")
+    for table, kind in TABLES.items():
+        columns = COLUMNS[kind].replace("id BIGINT", "id BIGINT PRIMARY KEY", 1)
+        cluster.sql(f"CREATE TABLE IF NOT EXISTS {table} ({columns})")
     cluster.sql("CREATE TABLE IF NOT EXISTS side_input (id BIGINT PRIMARY KEY, label STRING)")
 
 
 def measure(name: str, directory: Path) -> Measurement:
     """Run a query to the end of the events in a directory. The query is paused afterwards."""
-    (report,), memory_mb = reports_of(_command("run", name, directory))
-    return Measurement(report["work_s"], report["total_s"], memory_mb)
+    report, memory_mb = only_report(_command("run", name, directory))
+    return Measurement(report["work_s"], report["elapsed_s"], report["total_s"], memory_mb)
 
 
 def kill(name: str, directory: Path) -> float:
     """Start a query, kill its process part-way, and return the fraction of its input that it had committed."""
-    (report,), _ = reports_of(_command("kill", name, directory), -signal.SIGKILL)
+    report, _ = only_report(_command("kill", name, directory), -signal.SIGKILL)
     return report["fraction"]
 
 
 def profile(name: str, directory: Path) -> str:
     """Run a query like `measure`, and return a report of where its CPU time goes."""
-    (report,), _ = reports_of(_command("profile", name, directory))
+    report, _ = only_report(_command("profile", name, directory))
     return report["profile"]
 
 
@@ -71,12 +74,12 @@ def _create(cluster: Any, name: str) -> None:
 def _run(name: str, directory: str) -> None:
     with streamlog.open(directory) as cluster:
         declare(cluster)
-        started_s = time.process_time()
+        cpu_s, started_s = time.process_time(), time.monotonic()
         _create(cluster, name)
         cluster.sql.run(stop_at_end=True)
         cluster.sql("PAUSE ALL")
-        work_s = time.process_time() - started_s
-    _report(work_s=work_s, total_s=time.process_time())
+        work_s, elapsed_s = time.process_time() - cpu_s, time.monotonic() - started_s
+    _report(work_s=work_s, elapsed_s=elapsed_s, total_s=time.process_time())
 
 
 def _kill(name: str, directory: str) -> None:
@@ -95,9 +98,8 @@ def _kill(name: str, directory: str) -> None:
 
 def _progress(cluster: Any, name: str) -> float:
     """Return the fraction that a query has committed, of the event topics in which it has begun."""
-    offsets = {
-        tp: offset for tp, offset in cluster.consumer_group(name).offsets().items() if tp.topic in COLUMNS
-    }
+    committed = cluster.consumer_group(name).offsets()
+    offsets = {tp: offset for tp, offset in committed.items() if tp.topic in (*COLUMNS, *TABLES)}
     with cluster.consumer() as consumer:
         return sum(offsets.values()) / sum(consumer.end_offsets(offsets).values()) if offsets else 0.0
 

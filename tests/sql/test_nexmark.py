@@ -84,5 +84,5 @@ def test_events_have_the_published_distributions(tmp_path):
 @pytest.mark.storm
 def test_the_command_kills_and_checks_queries(tmp_path, capsys):
     options = ["--events=20000", "--rate=400", "--partitions=4", "--kill", f"--cache={tmp_path}"]
-    assert command.main(["q5", "q9", "q16", *options]) == 0
+    assert command.main(["q5", "q9", "q16", "--timestamps=epoch", *options]) == 0
     assert capsys.readouterr().out.count("matches DuckDB") == 3
