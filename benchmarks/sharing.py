@@ -1,10 +1,11 @@
 """Shared directories, next to an exclusive cluster and to SQLite with the same number of writer processes.
 
-    python -m benchmarks.sharing [throughput overhead reading transactions latency takeover] [--slices 9]
+    python -m benchmarks.sharing [throughput overhead reading transactions latency takeover] [--repeats 3]
 
 SQLite runs in WAL mode, with synchronous=FULL for sync="full" and OFF for "off", and commits each INSERT or
-each list. Records have 100 bytes, and lists 1,000 records. The routes alternate in short slices of time, and
-medians are reported. CPU time includes the owner's.
+each list. Records have 100 bytes, and lists 1,000 records. The routes take turns. A rate is all records of
+one run over its whole elapsed time, which includes the checkpoints of both systems. Ratios are computed within
+each repeat, and reported as the median with the range. CPU time includes the owner's.
 """
 
 from __future__ import annotations
@@ -25,7 +26,9 @@ import streamlog
 from streamlog.backends.local.admin import brokers_of
 
 VALUE, LIST_RECORDS = b"x" * 100, 1_000
-SLICE_SECONDS = 0.08
+RUN_SECONDS = 3.0
+CPU_RUN_SECONDS = 0.08
+"""CPU times are compared in many short runs, because their differences are smaller than the machine's drift."""
 
 
 # -- the processes -------------------------------------------------------------------------------------------
@@ -96,18 +99,18 @@ def sender(route, place, sync, kind):
 
 
 def writer(route, place, sync, kind):
-    """Send for one slice of time for each line of input."""
+    """For each line of input, send for that many seconds."""
     send = sender(route, place, sync, kind)
     for _ in range(3):
         send()
     report()
-    for _ in sys.stdin:
+    for seconds in map(float, sys.stdin):
         waits, cpu, begun = [], time.process_time(), time.monotonic()
-        while (now := time.monotonic()) < begun + SLICE_SECONDS:
+        while (now := time.monotonic()) < begun + seconds:
             send()
             waits.append(time.monotonic() - now)
         records = len(waits) * (LIST_RECORDS if kind == "list" else 1)
-        report(records, now - begun, time.process_time() - cpu, max(waits))
+        report(records, begun, now, time.process_time() - cpu, max(waits))
 
 
 def pinger(route, place, sync, count):
@@ -211,28 +214,28 @@ class Writers:
         for process in self.writers:
             receive(process)
 
-    def write_slice(self):
+    def write_for(self, seconds):
         before = request(self.owner) if self.owner else (0, 0)
         for process in self.writers:
-            process.stdin.write("\n")
-        records, seconds, cpu, longest = zip(*map(receive, self.writers), strict=True)
+            process.stdin.write(f"{seconds}\n")
+        records, begun, ended, cpu, longest = zip(*map(receive, self.writers), strict=True)
         after = request(self.owner) if self.owner else (0, 0)
         return {
-            "rate": sum(count / took for count, took in zip(records, seconds, strict=True)),
+            "rate": sum(records) / (max(ended) - min(begun)),
             "cpu_us": (sum(cpu) + after[0] - before[0]) / sum(records) * 1e6,
             "longest_ms": max(longest) * 1e3,
             "commits": (after[1] - before[1]) / sum(records),
         }
 
 
-def alternate(slices, sync, kind, *cases):
-    """Return the median figures for each (route, writers)."""
+def alternate(repeats, seconds, sync, kind, *cases):
+    """Return the figures of each (route, writers), as a list with a value for each repeat."""
     with ExitStack() as stack:
         everyone = [Writers(stack.enter_context(Run()), route, sync, kind, count) for route, count in cases]
-        rounds = [[writers.write_slice() for writers in everyone] for _ in range(slices)]
+        rounds = [[writers.write_for(seconds) for writers in everyone] for _ in range(repeats)]
     return {
-        case: {name: statistics.median(one[name] for one in figures) for name in figures[0]}
-        for case, figures in zip(cases, zip(*rounds, strict=True), strict=True)
+        case: {name: [run[name] for run in runs] for name in runs[0]}
+        for case, runs in zip(cases, zip(*rounds, strict=True), strict=True)
     }
 
 
@@ -240,35 +243,50 @@ def show(label, text, goal=""):
     print(f"{label:<44}{text}{f'   (goal: {goal})' if goal else ''}", flush=True)
 
 
+def ratio(figures, case, other, name="rate"):
+    ratios = [own / peer for own, peer in zip(figures[case][name], figures[other][name], strict=True)]
+    return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} - {max(ratios):.2f})"
+
+
+def rate(figures, case):
+    return f"{statistics.median(figures[case]['rate']):,.0f}"
+
+
 def throughput(options):
     counts = options.writers
-    for kind, sync, goal in (("single", "full", "0.7"), ("list", "full", "0.6"), ("single", "off", "")):
-        cases = [(route, count) for route in ("guest", "sqlite") for count in counts]
-        found = alternate(options.slices, sync, kind, ("exclusive", 1), *cases)
+    for kind, sync, goals in (
+        ("single", "full", ("at least 0.6", "at least 1.2 with four")),
+        ("list", "full", ("at least 0.6", "")),
+        ("single", "off", ("", "")),
+    ):
+        cases = [(route, count) for count in counts for route in ("guest", "sqlite")]
+        found = alternate(options.repeats, RUN_SECONDS, sync, kind, ("exclusive", 1), *cases)
         print(f"{kind} records, sync={sync}, records/s with {'/'.join(map(str, counts))} writers")
-        show("  exclusive", f"{found['exclusive', 1]['rate']:,.0f}")
+        show("  exclusive", rate(found, ("exclusive", 1)))
         for route in ("guest", "sqlite"):
-            rates = " / ".join(f"{found[route, count]['rate']:,.0f}" for count in counts)
-            show(f"  {route}", f"{rates}; longest wait {found[route, counts[-1]]['longest_ms']:.1f} ms")
-        ratio = found["guest", counts[0]]["rate"] / found["exclusive", 1]["rate"]
-        show("  one guest / exclusive", f"{ratio:.2f}", goal and f"at least {goal}")
+            rates = " / ".join(rate(found, (route, count)) for count in counts)
+            show(f"  {route}", f"{rates}; longest wait {max(found[route, counts[-1]]['longest_ms']):.1f} ms")
+        fewest, most = counts[0], counts[-1]
+        show(f"  {fewest} guest / exclusive", ratio(found, ("guest", fewest), ("exclusive", 1)), goals[0])
+        show(f"  {most} guests / SQLite", ratio(found, ("guest", most), ("sqlite", most)), goals[1])
 
 
 def overhead(options):
-    found = alternate(3 * options.slices, "off", "single", ("exclusive", 1), ("first", 1), ("successor", 1))
-    exclusive = found["exclusive", 1]["cpu_us"]
-    for route, label in (("first", "first opener"), ("successor", "successor's new producer")):
-        cpu_us = found[route, 1]["cpu_us"]
-        show(
-            f"{label} / exclusive, CPU", f"{cpu_us / exclusive:.2f} ({cpu_us:.1f} us a send)", "at most 1.03"
-        )
+    cases = ("exclusive", 1), ("first", 1), ("successor", 1)
+    found = alternate(9 * options.repeats, CPU_RUN_SECONDS, "off", "single", *cases)
+    for case, label in zip(cases[1:], ("first opener", "successor's new producer"), strict=True):
+        show(f"{label} / exclusive, CPU", ratio(found, case, cases[0], "cpu_us"), "at most 1.03")
 
 
 def transactions(options):
-    found = alternate(options.slices, "full", "transaction", ("exclusive", 1), ("guest", 1))
-    show("commits for a guest's small transaction", f"{found['guest', 1]['commits']:.2f}", "1")
-    rates = [f"{found[route, 1]['rate']:,.0f}" for route in ("guest", "exclusive")]
-    show("transactions/s, guest and exclusive", " and ".join(rates))
+    cases = ("guest", 1), ("exclusive", 1)
+    found = alternate(options.repeats, RUN_SECONDS, "full", "transaction", *cases)
+    show(
+        "commits for a guest's small transaction",
+        f"{statistics.median(found['guest', 1]['commits']):.2f}",
+        "1",
+    )
+    show("transactions/s, guest and exclusive", " and ".join(rate(found, case) for case in cases))
 
 
 def reading(options, count=200_000):
@@ -286,14 +304,14 @@ def reading(options, count=200_000):
             readers[route] = run.start("reader", route, run.place, sync, count)
             receive(readers[route])
         ratios = []
-        for _ in range(options.slices):
+        for _ in range(3 * options.repeats):
             before, cpu = request(host)[0], request(readers["guest"])[0]
             ratios.append((cpu + request(host)[0] - before) / request(readers["exclusive"])[0])
     show("guest's reading / exclusive, CPU", f"{statistics.median(ratios):.2f}", "at most 1.5")
 
 
 def latency(options):
-    count = 10 + 10 * options.slices
+    count = 10 + 30 * options.repeats
     for route in ("guest", "sqlite", *(["kafka"] if find_spec("confluent_kafka") else [])):
         with Run() as run:
             [place] = receive(run.start("owner", route, run.place, "full"))
@@ -326,7 +344,7 @@ PROCESSES = {one.__name__: one for one in (owner, writer, pinger, follower, read
 def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("measurements", nargs="*", help=f"any of {', '.join(MEASUREMENTS)}; all by default")
-    parser.add_argument("--slices", type=int, default=9, help="how often each route is measured")
+    parser.add_argument("--repeats", type=int, default=3, help="how often each route is measured")
     parser.add_argument("--writers", type=int, nargs="+", default=[1, 2, 4])
     parser.add_argument("--call", help=argparse.SUPPRESS)
     options = parser.parse_args()

@@ -21,6 +21,7 @@ from benchmarks import (
     startup,
     streams,
     streams_state,
+    streams_workers,
     throughput,
     transactions,
 )
@@ -41,6 +42,7 @@ MODULES = (
     queues,
     streams,
     streams_state,
+    streams_workers,
     sql,
     sql_pull,
     sql_scan,

@@ -448,7 +448,7 @@ def raw_lmdb_with_busy_thread(cell: Cell) -> Metrics:
 
 def _benches(value_bytes: int, label: str) -> list[Bench]:
     params = {"value_bytes": value_bytes}
-    rate = "records_per_s"
+    rate, send_ratio = "records_per_s", 2.7 if value_bytes == 100 else 0.6
     plain, touching = "confluent-kafka consume(1000)", "confluent-kafka consume(1000), key and value taken"
     return [
         *in_modes(
@@ -484,7 +484,7 @@ def _benches(value_bytes: int, label: str) -> list[Bench]:
                     stores.MEMORY,
                 ),
             ],
-            {"off": [Goal(rate, "streamlog", at_least=0.6, of="confluent-kafka produce")]},
+            {"off": [Goal(rate, "streamlog", at_least=send_ratio, of="confluent-kafka produce")]},
             params=params,
         ),
         *in_modes(
