@@ -28,7 +28,6 @@ try:
     from streamlog import errors
     from streamlog.backends.local.opening import open
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
     from streamlog.errors import StreamlogError
     from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, Record, RecordMetadata, TopicPartition
     from streamlog.version import VERSION as __version__
@@ -44,6 +43,7 @@ if _TYPE_CHECKING:
     from streamlog.client import serde
     from streamlog.client.cancellation import Cancellation
     from streamlog.client.cluster.topic import Partition, Topic
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
     from streamlog.client.queues.job import Job, QueueStatus
@@ -130,6 +130,7 @@ __all__ = [
 _LAZY_IMPORTS = {
     "Cancellation": "streamlog.client.cancellation",
     "Columns": "streamlog.columns",
+    "Consumer": "streamlog.client.consuming.consumer",
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
     "Job": "streamlog.client.queues.job",
     "Partition": "streamlog.client.cluster.topic",

@@ -75,6 +75,19 @@ def test_importing_and_reading_load_no_slow_modules(tmp_path: Path) -> None:
     assert done.stdout == "b'v'\n", done.stderr
 
 
+def test_program_that_only_writes_does_not_load_consumers(tmp_path: Path) -> None:
+    program = """if True:
+        import sys
+        sys.modules["streamlog.client.consuming"] = None  # importing it fails
+        import streamlog
+        with streamlog.open(sys.argv[1]) as cluster, cluster.producer() as producer:
+            cluster.create_topic("t", partitions=2)
+            producer.send("t", b"v").result()
+    """
+    done = subprocess.run([sys.executable, "-c", program, str(tmp_path)], capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+
+
 @pytest.mark.parametrize("before", ["", "gc.disable()", "gc.freeze()"])
 def test_importing_leaves_garbage_collector_settings_unchanged(before: str) -> None:
     program = f"""if True:

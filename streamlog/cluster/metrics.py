@@ -32,7 +32,6 @@ from streamlog.core.cluster.cluster_image import (
     PartitionImage,
     TopicImage,
 )
-from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.metrics import Reading, full_name
 from streamlog.storage import log
@@ -228,6 +227,8 @@ def read_groups(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
 
 def _read_lag(cluster: BrokerCluster, groups: list[HostedGroup]) -> Iterator[Reading]:
     """Yield the lag of each group, running or not, in every partition of its topics that has a running broker."""
+    from streamlog.core.group.lag import partition_lag, partitions_read
+
     topics = dict(cluster.topics)
     with _snapshots(cluster) as snapshots:
         for group in groups:

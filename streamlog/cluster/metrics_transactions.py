@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from streamlog.broker.requests.api import TransactionRequest
-from streamlog.core.transaction.transaction import STATE_NAMES
 from streamlog.metrics import Reading
 
 if TYPE_CHECKING:
@@ -30,6 +29,8 @@ LATE_MS: Final = 5 * 60_000
 
 
 def read_transactions(cluster: BrokerCluster, now_ms: int) -> Iterator[Reading]:
+    from streamlog.core.transaction.transaction import STATE_NAMES
+
     wall_ms = cluster.runtime.clock.wall_ms()
     brokers = sorted(cluster.metadata.image.brokers)
     producer_ids, late = dict.fromkeys(brokers, 0), dict.fromkeys(brokers, 0)

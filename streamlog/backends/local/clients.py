@@ -5,20 +5,22 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from streamlog.backends.local.consumer import LocalBackend
-from streamlog.client.consuming.consumer import Consumer
 from streamlog.config import ConsumerConfig, ProducerConfig
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from streamlog.backends.local.backend import WritableBackend
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.backend import ProducerBackend
 
 
 class LocalClients:
-    """Creates the producers and consumers of a `WritableBackend`."""
+    """Creates the producers and consumers of a `WritableBackend`.
+
+    Each kind is imported on first use, which speeds up programs that only read or only write.
+    """
 
     producer_config = ProducerConfig
     consumer_config = ConsumerConfig
@@ -27,7 +29,6 @@ class LocalClients:
         self._cluster = cluster
 
     def producer(self, config: ProducerConfig, loop: CallersLoop | None) -> ProducerBackend:
-        # The imports are lazy, which speeds up programs that only read.
         if config.transactional_id is not None:
             from streamlog.backends.local.transaction_manager import transactional_accumulator
 
@@ -37,4 +38,7 @@ class LocalClients:
         return RecordAccumulator(self._cluster, config, loop)
 
     def consumer(self, config: ConsumerConfig, on_close: Callable[[Consumer], None]) -> Consumer:
+        from streamlog.backends.local.consumer import LocalBackend
+        from streamlog.client.consuming.consumer import Consumer
+
         return Consumer(self._cluster, config, on_close, partial(LocalBackend, self._cluster))

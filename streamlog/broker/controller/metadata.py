@@ -38,7 +38,6 @@ from streamlog.core.cluster.cluster_image import (
     TopicConfigChanged,
     TopicCreated,
 )
-from streamlog.core.cluster.reassignment import INTERNAL_FACTOR_MAX
 from streamlog.core.replica.replica import ReplicaState, appended
 from streamlog.errors import (
     CorruptStoreError,
@@ -262,7 +261,7 @@ class MetadataLog(RequestHandler):
         """Return the requested partition count and replication factor, or the cluster's defaults."""
         partitions, factor = self.default_counts() if request.assignments is None else (-1, -1)
         if request.name in INTERNAL_TOPICS and request.assignments is None:
-            factor = min(INTERNAL_FACTOR_MAX, len(self.image.brokers))
+            factor = min(cluster_image.INTERNAL_FACTOR_MAX, len(self.image.brokers))
         return (
             partitions if request.partitions == -1 else request.partitions,
             factor if request.replication_factor == -1 else request.replication_factor,

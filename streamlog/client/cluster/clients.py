@@ -15,12 +15,13 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from streamlog.client.cluster.deferred_commits import DeferredCommits
-from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger, Service, ThreadedRuntime, call_all
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.consuming.engine import ConsumerEngine
     from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.producer import Producer
 
@@ -101,7 +102,7 @@ class OpenClients(Generic[ClientT]):
         raise NotImplementedError
 
 
-class OpenConsumers(OpenClients[Consumer]):
+class OpenConsumers(OpenClients["Consumer"]):
     """The open consumers of a cluster.
 
     A dropped consumer leaves its group. Its auto-commit is deferred if the application may still be
@@ -114,12 +115,19 @@ class OpenConsumers(OpenClients[Consumer]):
         """Descriptions of the most recently dropped consumers, for the leak check of the test fixtures."""
         self.deferred_commits = DeferredCommits(backend)
 
+    @staticmethod
+    def engine_of(client: Consumer) -> ConsumerEngine:
+        """Return a consumer's engine. The import is lazy, so that a program without consumers does not load them."""
+        from streamlog.client.consuming.consumer import engine_of
+
+        return engine_of(client)
+
     def _drop(self, client: Consumer) -> None:
         import warnings
 
-        description = repr(client)
-        engine_of(client).is_dropped = True
-        if engine_of(client).is_internal:
+        description, engine = repr(client), self.engine_of(client)
+        engine.is_dropped = True
+        if engine.is_internal:
             super()._drop(client)
             return
         self.never_closed.append(description)
@@ -127,7 +135,7 @@ class OpenConsumers(OpenClients[Consumer]):
         warnings.warn(f"unclosed {description}; use `with`, or call close()", ResourceWarning, stacklevel=4)
 
     def _close(self, client: Consumer) -> None:
-        engine = engine_of(client)
+        engine = self.engine_of(client)
         defer = [] if engine.is_drained else [partial(self.deferred_commits.add, client)]
         try:
             call_all([*defer, partial(engine.close, commit=engine.is_drained)])

@@ -22,8 +22,6 @@ from streamlog.client.cluster.queues import HasShareGroups
 from streamlog.client.cluster.registry import closes_in_thread, registry
 from streamlog.client.cluster.schemas import HasSchemas
 from streamlog.client.cluster.sql import HasSql
-from streamlog.client.consuming.assignment import checked_topics
-from streamlog.client.consuming.consumer import Consumer, consumer_handle, engine_of
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
@@ -43,6 +41,7 @@ if TYPE_CHECKING:
     from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.registry import OpenCluster
     from streamlog.client.cluster.topic import Topic
+    from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.processing import ProcessRun
     from streamlog.client.producing.awaiting import CallersLoop
@@ -402,6 +401,8 @@ class Cluster(
         return self._make_consumer(self._clients.consumer_config.from_options(options, config))
 
     def _make_consumer(self, config: ConsumerConfig) -> Consumer:
+        from streamlog.client.consuming.consumer import consumer_handle
+
         self._check_open()
         lifeline = Lifeline()
         given = {name: getattr(config, name) for name in ("key_deserializer", "value_deserializer")}
@@ -443,6 +444,7 @@ class Cluster(
         """
         from streamlog.client.cluster.letters import open_outputs
         from streamlog.client.cluster.offset_history import OffsetHistory
+        from streamlog.client.consuming.assignment import checked_topics
         from streamlog.client.groups.consumer_group import ConsumerGroup
 
         self._check_open()
@@ -673,8 +675,8 @@ class Cluster(
             ends: list[Callable[[], None]] = [self._consumers.stop, self._producers.stop]
             if not self._backend.closed:
                 ends += [
-                    partial(engine_of(consumer).close, exit_exception=exit_exception, commit=commit)
-                    for consumer in list(self._consumers)
+                    partial(engine.close, exit_exception=exit_exception, commit=commit)
+                    for engine in map(self._consumers.engine_of, list(self._consumers))
                 ]
                 if commit and exit_exception is None:
                     ends.append(self._consumers.deferred_commits.commit)

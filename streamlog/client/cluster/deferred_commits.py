@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, NamedTuple
 
-from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import StreamlogError
 from streamlog.runtime import WARNING, Logger
 
@@ -36,6 +35,7 @@ class DeferredCommits:
 
     def add(self, consumer: Consumer) -> None:
         """Keep the positions that closing `consumer` would commit. Call this before it leaves its group."""
+        from streamlog.client.consuming.consumer import engine_of
         from streamlog.client.groups.group_offsets import GroupOffsets
 
         group_id, positions = consumer.config.group_id, engine_of(consumer).commits.pending_auto_commit()

@@ -58,6 +58,8 @@ SHARE_STATE_TOPIC: Final = "__share_group_state"
 INTERNAL_TOPICS: Final = frozenset(
     {CONSUMER_OFFSETS_TOPIC, TRANSACTION_STATE_TOPIC, SHARE_STATE_TOPIC, "__cluster_metadata"}
 )
+INTERNAL_FACTOR_MAX: Final = 3
+"""The replication factor of internal topics, if there are enough brokers."""
 SCHEDULE_PREFIX: Final = "_streamlog_scheduled-"
 """The prefix of the topics of scheduled jobs, and of the consumer groups that elect their movers."""
 FLOW_TOPIC: Final = "_streamlog_flow"

@@ -23,9 +23,9 @@ Not implemented: throttles. Forbidding a change of the replication factor (KIP-8
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from streamlog.core.cluster.cluster_image import (
+    INTERNAL_FACTOR_MAX,
     INTERNAL_TOPICS,
     ClusterImage,
     MetadataRecord,
@@ -47,8 +47,6 @@ from streamlog.errors import (
     NoReassignmentInProgressError,
     StreamlogError,
 )
-
-INTERNAL_FACTOR_MAX: Final = 3
 
 
 def reassign(
