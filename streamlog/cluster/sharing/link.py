@@ -145,13 +145,14 @@ class Link:
             raise ClosedError("the cluster is closed; open it again with streamlog.open(...)")
 
     def put(self, pending: Pending) -> None:
-        """Queue a request for the next `advance`."""
+        """Queue a request for the next `advance`. Idempotent, because the dispatcher's thread may put it too."""
         if self.stands_by:
             prefork.stop_if_reloading()
         with self._lock:
             number = next(self._numbers)
-            self._requests[number] = self._unsent[number] = pending
-            pending.taken = True
+            if not pending.taken:
+                self._requests[number] = self._unsent[number] = pending
+                pending.taken = True
         if self.stands_by and self._connection is None:
             self._poller.wake()
 

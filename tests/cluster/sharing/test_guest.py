@@ -325,3 +325,17 @@ def test_streams_share_partitions_and_every_process_reads_all_keys(directory):
                 lambda app=app: dict(app.store("counts").items()) == {str(key): 3 for key in range(20)},
                 seconds=60,
             )
+
+
+def test_request_that_is_put_twice_is_sent_once(directory, monkeypatch):
+    """The dispatcher's thread puts a request that it finds unsent, while its sender may be about to put it."""
+    owner = directory.owner()
+    owner.create_topic("t", partitions=2)
+    guest = directory.guest()
+    link = backend_of(guest).link
+    put = link.put
+    monkeypatch.setattr(link, "put", lambda pending: (put(pending), put(pending)))
+    with guest.producer() as producer:
+        for _ in range(3):
+            producer.send("t", b"v").result()
+    assert owner.metrics()["kafka.server:type=BrokerTopicMetrics,name=MessagesInPerSec"]["Count"] == 3
