@@ -100,6 +100,8 @@ READS(TopicConfig, max_message_bytes)
 READS(TopicConfig, message_timestamp_after_max_ms)
 
 WRITES(ProducerTable, unsaved_batches)
+WRITES(ProducerTable, states)
+WRITES(ProducerTable, written_ms)
 READS(ProducerTable, unsaved_min)
 READS(ProducerTable, saved_offset)
 READS(ProducerTable, open_offsets)

@@ -31,6 +31,8 @@ typedef struct {
     PyObject *partition, *state, *checkpoint; /* the state and checkpoint after the append */
     int64_t wall_ms, begun_ns;
     int has_lock, is_begun;
+    int defers_wakeups; /* whether waiters that need Python code may be left to the broker's outbox */
+    PyObject *producer_id, *producer_state; /* borrowed; NULL unless the batch has a producer ID */
 } Turn;
 
 /* The batch in its stored form. */
@@ -101,11 +103,11 @@ void release_lock(PyObject *lock) { call_method(lock, name_release, NULL, NULL);
 
 /* ---------------------------------------------------------------- fast-path preconditions */
 
-/* Return whether a batch without a producer ID needs no checkpoint or cleanup of the partition's producer
+/* Return whether a batch outside a transaction needs no checkpoint or cleanup of the partition's producer
    table. See `PartitionDraft.write` and `publish`. */
 static int needs_no_producer_update(const Turn *turn) {
     PyObject *table = of_partition(turn, &Partition_producers);
-    if (table == NULL || table == Py_None) return table != NULL;
+    if (table == NULL || table == Py_None) return table != NULL && turn->producer_id == NULL;
     PyObject *unsaved = borrow_attribute(table, &ProducerTable_unsaved_batches), *unsaved_min = borrow_attribute(table, &ProducerTable_unsaved_min);
     PyObject *saved_offset = borrow_attribute(table, &ProducerTable_saved_offset);
     return unsaved != NULL && unsaved_min != NULL && saved_offset != NULL
@@ -131,7 +133,7 @@ static int find_plain_partition(Turn *turn, PyObject *topic, PyObject *number) {
     if (topic_id == NULL || PyObject_RichCompareBool(topic_id, of_partition(turn, &Partition_topic_id), Py_EQ) != 1) return 0;
     PyObject *watches = of_partition(turn, &Partition_watches);
     if (watches == NULL || !PyTuple_Check(watches)) return 0;
-    for (Py_ssize_t index = 0; index < PyTuple_GET_SIZE(watches); index++) {
+    for (Py_ssize_t index = 0; !turn->defers_wakeups && index < PyTuple_GET_SIZE(watches); index++) {
         PyObject *waiter = borrow_attribute(borrow_attribute(PyTuple_GET_ITEM(watches, index), &Watch_watcher), &Watcher_waiter);
         /* Other types of waiter need Python code to be woken. */
         if (waiter == NULL || (PyObject *)Py_TYPE(waiter) != self->waiter_class) return 0;
@@ -173,7 +175,8 @@ static int begin_turn(Turn *turn, PyObject *topic, PyObject *number) {
     if (!turn->has_lock || PyDict_GET_SIZE(self->busy)) return 0;
     turn->is_begun = PyDict_SetItem(self->busy, self->broker, Py_True) == 0;
     /* The lookup allocates and may run a finalizer, so the state of the broker is checked after it. */
-    return turn->is_begun && find_plain_partition(turn, topic, number) && is_broker_idle(self);
+    return turn->is_begun && find_plain_partition(turn, topic, number) && is_broker_idle(self)
+           && (turn->begun_ns = monotonic_ns(self, -1)) >= 0;
 }
 
 /* End the turn. Returns whether the broker's inbox or outbox has received work meanwhile. */
@@ -202,11 +205,11 @@ static PyObject *key_of(uint64_t log_id, uint64_t number) {
     return PyBytes_FromStringAndSize((char *)key, sizeof key);
 }
 
-/* Compute and store the CRC, which covers the bytes after the fields that the leader assigns. */
+/* Store the magic byte and the CRC, which covers the bytes after the fields that the leader assigns. */
 static int put_crc(PyObject *value) {
     unsigned char *payload = (unsigned char *)PyBytes_AS_STRING(value) + VALUE_PREFIX_BYTES + CRC_START;
     int64_t crc = crc32c(payload, (size_t)(PyBytes_GET_SIZE(value) - VALUE_PREFIX_BYTES - CRC_START));
-    if (crc >= 0) put_big_endian(payload - 4, (uint64_t)crc, 4);
+    if (crc >= 0) put_big_endian(put_big_endian(payload - 5, MAGIC_COLUMNAR, 1), (uint64_t)crc, 4);
     return crc >= 0;
 }
 
@@ -220,8 +223,7 @@ static int number_batch(Draft *draft, const Turn *turn) {
     to = put_big_endian(to, (uint64_t)draft->newest_ms, 8);
     to = put_big_endian(to, (uint64_t)base, 8);
     to = put_big_endian(to, (uint64_t)(draft->size - LENGTH_END), 4);
-    to = put_big_endian(to, (uint64_t)number_of(of_state(turn, &ReplicaState_leader_epoch)), 4);
-    *to = MAGIC_COLUMNAR;
+    put_big_endian(to, (uint64_t)number_of(of_state(turn, &ReplicaState_leader_epoch)), 4);
 
     PyObject *start = of_state(turn, &ReplicaState_log_start_offset);
     PyObject *produced = PyErr_Occurred() ? NULL : PyObject_CallFunction(turn->writer->produced_class, "LiO", (long long)base, -1, start);
@@ -328,9 +330,8 @@ static void plan_sync(const Turn *turn) {
     wake(borrow_attribute(borrow_attribute(self->broker, &Broker__service), &Service__waiter));
 }
 
-/* Wake all watchers, like `Watched.notify`. A wake-up can fail if memory runs out, or if another type of
-   waiter was added since `find_plain_partition`. The Python method then notifies them all after the turn, so
-   no wake-up is lost. */
+/* Wake all watchers, like `Watched.notify`. A wake-up can fail if memory runs out, or if a waiter has another
+   type. The Python method then notifies them all after the turn, so no wake-up is lost. */
 static void notify(const Turn *turn) {
     PyObject *watches = Py_NewRef(of_partition(turn, &Partition_watches));
     int all_notified = 1;
@@ -350,10 +351,19 @@ static void notify(const Turn *turn) {
     Py_XDECREF(again);
 }
 
+/* Like `ProducerTable.take`. The table has this producer already, so storing its state cannot fail. */
+static void update_producer(const Turn *turn, PyObject *table) {
+    PyDict_SetItem(borrow_attribute(table, &ProducerTable_states), turn->producer_id, turn->producer_state);
+    PyObject *wall_ms = PyLong_FromLongLong(turn->wall_ms);
+    if (wall_ms != NULL) PyDict_SetItem(borrow_attribute(table, &ProducerTable_written_ms), turn->producer_id, wall_ms);
+    Py_XDECREF(wall_ms);
+}
+
 static void publish(const Turn *turn) {
     plan_sync(turn);
     PyObject *partition = turn->partition, *producers = of_partition(turn, &Partition_producers);
     if (producers != Py_None) increment_attribute(producers, &ProducerTable_unsaved_batches, 1);
+    if (turn->producer_id != NULL) update_producer(turn, producers);
     PyErr_Clear();
     set_attribute(partition, &Partition_state, Py_NewRef(turn->state));
     if (of_partition(turn, &Partition_view) != Py_None) { /* None if the topic was deleted meanwhile */
@@ -401,44 +411,72 @@ static void count(const Turn *turn, const Draft *draft, int64_t took_us) {
 
 /* ---------------------------------------------------------------- one batch */
 
-/* Allocate everything before the transaction begins, so that nothing can fail after the commit.
-   Returns whether the fast path applies to the batch. */
-static int prepare(Turn *turn, const Columns *columns, Draft *draft) {
+/* Encode the records of an in-process producer. */
+static int encode_columns(Draft *draft, const Columns *columns) {
     static const int64_t no_producer[4] = {0, -1, -1, -1};
     draft->value = encode_batch(columns->keys, columns->values, columns->timestamps, no_producer, VALUE_PREFIX_BYTES + CRC_START,
                                 &draft->newest_ms);
-    if (draft->value == NULL) return 0;
     draft->count = PyList_GET_SIZE(columns->values);
-    draft->size = PyBytes_GET_SIZE(draft->value) - VALUE_PREFIX_BYTES;
-    return is_admitted(turn, draft->size, draft->newest_ms) && put_crc(draft->value) && number_batch(draft, turn) && stage(turn, draft)
-           && !PyErr_Occurred();
+    return draft->value != NULL && put_crc(draft->value);
 }
 
-/* Commit and publish the batch in a turn that has begun. Returns whether it is committed. */
-static int write_in(Turn *turn, const Columns *columns, Written *written) {
-    Draft draft = {0};
-    turn->begun_ns = monotonic_ns(turn->writer, -1);
-    int is_committed = turn->begun_ns >= 0 && prepare(turn, columns, &draft) && commit(turn, &draft);
-    if (is_committed) {
-        publish(turn);
-        written->produced = Py_NewRef(draft.produced);
-        written->size = draft.size;
-        written->took_us = (monotonic_ns(turn->writer, turn->begun_ns) - turn->begun_ns) / 1000;
-        count(turn, &draft, written->took_us);
-    }
-    drop(&draft);
-    return is_committed;
+/* Copy a batch that a guest has encoded. */
+static int copy_encoded(Draft *draft, PyObject *encoded) {
+    const Py_ssize_t size = PyBytes_GET_SIZE(encoded);
+    if (size < CRC_START || (draft->value = PyBytes_FromStringAndSize(NULL, VALUE_PREFIX_BYTES + size)) == NULL) return 0;
+    memcpy(PyBytes_AS_STRING(draft->value) + VALUE_PREFIX_BYTES, PyBytes_AS_STRING(encoded), (size_t)size);
+    return 1;
+}
+
+/* Commit and publish a batch in a turn that has begun. Returns whether it is committed. Everything is allocated
+   before the transaction begins, so that nothing can fail after the commit. */
+static int write_in(Turn *turn, Draft *draft, Written *written) {
+    draft->size = PyBytes_GET_SIZE(draft->value) - VALUE_PREFIX_BYTES;
+    if (!is_admitted(turn, draft->size, draft->newest_ms) || !number_batch(draft, turn) || !stage(turn, draft) || PyErr_Occurred()
+        || !commit(turn, draft)) return 0;
+    publish(turn);
+    written->produced = Py_NewRef(draft->produced);
+    written->size = draft->size;
+    written->took_us = (monotonic_ns(turn->writer, turn->begun_ns) - turn->begun_ns) / 1000;
+    count(turn, draft, written->took_us);
+    return 1;
 }
 
 int write_batch(PyObject *writer, PyObject *topic, PyObject *partition, const Columns *columns, int64_t wall_ms, Written *written) {
     *written = (Written){0};
     if (is_unnoticed_child || !writes_alone(writer)) return 0;
     Turn turn = {.writer = (Writer *)Py_NewRef(writer), .wall_ms = wall_ms}; /* the cluster drops its reference when a broker is added */
-    int is_written = begin_turn(&turn, topic, partition) && write_in(&turn, columns, written);
+    Draft draft = {0};
+    int is_written = begin_turn(&turn, topic, partition) && encode_columns(&draft, columns) && write_in(&turn, &draft, written);
+    drop(&draft);
     written->has_more = end_turn(&turn);
     PyErr_Clear();
     Py_DECREF(writer);
     return is_written;
+}
+
+PyDoc_STRVAR(write_encoded_doc,
+             "write_encoded(writer, topic, partition, state, encoded, count, newest_ms, wall_ms, producer_id, producer_state)\n\n"
+             "Append an encoded batch and replace its producer's state, if the partition still has `state`. Return a tuple\n"
+             "with the result, or None to leave the batch to Python. The caller must advance the broker afterwards.");
+
+static PyObject *write_encoded(PyObject *module, PyObject *args) {
+    (void)module;
+    PyObject *writer, *topic, *partition, *state, *encoded;
+    long long newest_ms, wall_ms;
+    Turn turn = {.defers_wakeups = 1};
+    Draft draft = {0};
+    if (!PyArg_ParseTuple(args, "OOOOSnLLOO", &writer, &topic, &partition, &state, &encoded, &draft.count, &newest_ms, &wall_ms,
+                          &turn.producer_id, &turn.producer_state)) return NULL;
+    RETURN_NONE_UNLESS(!is_unnoticed_child && writes_alone(writer));
+    turn.writer = (Writer *)writer, turn.wall_ms = wall_ms, draft.newest_ms = newest_ms;
+    Written written = {0};
+    int is_written = begin_turn(&turn, topic, partition) && of_partition(&turn, &Partition_state) == state
+                     && copy_encoded(&draft, encoded) && write_in(&turn, &draft, &written);
+    drop(&draft);
+    end_turn(&turn);
+    PyErr_Clear();
+    return is_written ? written.produced : Py_NewRef(Py_None);
 }
 
 /* ---------------------------------------------------------------- the Writer type */
@@ -470,7 +508,7 @@ static PyTypeObject writer_type = {
 
 PyDoc_STRVAR(writer_doc,
              "writer(broker, Produced, ThreadWaiter) -> Writer | None\n\n"
-             "Return the object that `write_ready` and `write_open` commit with; see broker/partitions/direct_writes.py.\n"
+             "Return the object that the `write_` functions commit with; see broker/partitions/direct_writes.py.\n"
              "Returns None if the broker's monotonic clock is Python code, which must not run inside the commit.");
 
 static PyObject *new_writer(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
@@ -499,6 +537,7 @@ static PyObject *new_writer(PyObject *module, PyObject *const *args, Py_ssize_t 
 
 PyMethodDef writing_functions[] = {
     {"writer", (PyCFunction)(void (*)(void))new_writer, METH_FASTCALL, writer_doc},
+    {"write_encoded", write_encoded, METH_VARARGS, write_encoded_doc},
     {NULL, NULL, 0, NULL},
 };
 

@@ -3,6 +3,8 @@
     a single batch --fast path--> encode, commit, publish, update metrics
                    --otherwise--> an ordinary request and turn
 
+The batch comes from an in-process producer, or from a guest (`cluster.sharing.direct_produce`).
+
 The code is in `_native/writing.c`, `sending.c` and `journal.c`. No Python code runs during this turn, so it
 cannot be interrupted and does not need to be repeatable like other turns. The attributes that it depends on
 are listed in `_native/commit_attributes.h`.

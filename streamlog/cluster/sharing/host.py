@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.broker.requests import api
 from streamlog.cluster.sharing import calls, frames, routing
 from streamlog.cluster.sharing.departures import Departures, load_transactions
+from streamlog.cluster.sharing.direct_produce import write_directly
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers
 from streamlog.cluster.sharing.host_watches import HostWatches
 from streamlog.cluster.sharing.server import Server, Session
@@ -226,10 +227,18 @@ class Host(Server):
         except StreamlogError as error:
             raise frames.MalformedFrameError(str(error)) from None
 
+        self._has_requests = True
+        if self._has_one_frame and len(entries) == 1 and frame.acks and frame.end is None:
+            written = write_directly(self._brokers, frame.entries[0], entries[0][2])
+            if written is not None:
+                self._before_replying()
+                self._send_results(session, frame.number, entries, list(written))
+                self._flush()
+                return
+
         def on_results(results: list[api.Produced]) -> None:
             self.later(partial(self._send_results, session, frame.number, entries, results))
 
-        self._has_requests = True
         produces = routing.produce(self._brokers, entries, frame.acks, frame.timeout_ms, on_results)
         if frame.end is not None:
             on_reply = partial(self._reply_later, session, frame.end.number, None)

@@ -67,6 +67,8 @@ class Server:
         self._unflushed: dict[Session, None] = {}
         self._tasks: deque[Callable[[], object]] = deque()
         self._is_woken = False
+        self._has_one_frame = False
+        """Whether the frame that is being handled is the only one of this round."""
         self._accepts_from_ms: int | None = None
         self._thread: int | None = None
         self._task: Task | None = None
@@ -124,11 +126,12 @@ class Server:
                 self._poller.add(self._listener)
             elif timeout_ms is None or timeout_ms > FAILURE_PAUSE_MS:
                 timeout_ms = FAILURE_PAUSE_MS
-        for source in self._poller.wait(timeout_ms):
+        sources = self._poller.wait(timeout_ms)
+        for source in sources:
             if source is self._listener:
                 self._accept()
             elif source in self._sessions:
-                self._read(self._sessions[source])
+                self._read(self._sessions[source], len(sources) == 1)
         self._after_reading()
         self._is_woken = False
         tasks = self._tasks
@@ -162,12 +165,14 @@ class Server:
             self._sessions[connection] = Session(connection)
             self._poller.add(connection)
 
-    def _read(self, session: Session) -> None:
+    def _read(self, session: Session, is_only_source: bool) -> None:
         connection = session.connection
         try:
             if connection.is_blocked:
                 connection.flush()
-            for frame in () if connection.is_blocked else connection.receive(self._decode):
+            received = [] if connection.is_blocked else connection.receive(self._decode)
+            self._has_one_frame = is_only_source and len(received) == 1
+            for frame in received:
                 if session.is_open:
                     self._handle(session, frame)
         except EOFError:
