@@ -141,7 +141,8 @@ def joined(parts: Sequence[Columns]) -> Columns:
     offsets = _concat_offsets([part.offsets for part in parts])
     headers = None
     if first.headers is not None:
-        headers = list(chain.from_iterable([part.headers or () for part in parts]))
+        columns = [part.headers or [] for part in parts]
+        headers = _joined_lists([column if type(column) is list else list(column) for column in columns])
     return Columns(
         first.topic,
         first.partition,

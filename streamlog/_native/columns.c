@@ -6,8 +6,7 @@
 
        decode_fields     Batch.columns for the requested fields
        has_none, joined  operations on any column
-       share_out         assigns rows to windows: streams/rows/windows.py
-       with_suffix       builds the stored keys of a window: streams/tasks/store.py */
+       share_out         assigns rows to windows: streams/rows/windows.py */
 #include "speedups.h"
 
 /* ---------------------------------------------------------------- decoding: format/batch_sealed.py */
@@ -336,43 +335,10 @@ static PyObject *joined(PyObject *module, PyObject *lists) {
     return found;
 }
 
-/* ---------------------------------------------------------------- window keys: streams/tasks/store.py */
-
-PyDoc_STRVAR(with_suffix_doc,
-             "with_suffix(column, suffix) -> list[bytes] | None\n\n"
-             "Return a new list with `suffix` appended to each item.");
-
-static PyObject *with_suffix(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
-    (void)module;
-    if (nargs != 2) return PyErr_Format(PyExc_TypeError, "with_suffix() takes 2 arguments");
-    RETURN_NONE_UNLESS(PyList_CheckExact(args[0]) && PyBytes_CheckExact(args[1]));
-    Py_ssize_t count = PyList_GET_SIZE(args[0]), size = PyBytes_GET_SIZE(args[1]);
-    PyObject *created = PyList_New(count);
-    if (created == NULL) return NULL;
-    int is_supported = PyList_GET_SIZE(args[0]) == count;
-    for (Py_ssize_t index = 0; is_supported && index < count; index++) {
-        PyObject *key = PyList_GET_ITEM(args[0], index);
-        is_supported = PyBytes_CheckExact(key);
-        if (!is_supported) break;
-        PyObject *longer = PyBytes_FromStringAndSize(NULL, PyBytes_GET_SIZE(key) + size);
-        if (longer == NULL) {
-            Py_DECREF(created);
-            return NULL;
-        }
-        memcpy(PyBytes_AS_STRING(longer), PyBytes_AS_STRING(key), (size_t)PyBytes_GET_SIZE(key));
-        memcpy(PyBytes_AS_STRING(longer) + PyBytes_GET_SIZE(key), PyBytes_AS_STRING(args[1]), (size_t)size);
-        PyList_SET_ITEM(created, index, longer);
-    }
-    if (is_supported) return created;
-    Py_DECREF(created);
-    Py_RETURN_NONE;
-}
-
 PyMethodDef column_functions[] = {
     {"decode_fields", (PyCFunction)(void (*)(void))decode_fields, METH_FASTCALL, decode_fields_doc},
     {"has_none", has_none, METH_O, has_none_doc},
     {"joined", joined, METH_O, joined_doc},
     {"share_out", (PyCFunction)(void (*)(void))share_out, METH_FASTCALL, share_out_doc},
-    {"with_suffix", (PyCFunction)(void (*)(void))with_suffix, METH_FASTCALL, with_suffix_doc},
     {NULL, NULL, 0, NULL},
 };

@@ -22,6 +22,9 @@ enum {
     SHARED_BYTES_MAX = 32,
     SHARED_SLOTS_MAX = 4096,
     REJECTED_MIN = 16,
+    PREFETCH_RECORDS = 4,
+    KEY_WORDS = 3,
+    KEYS_MAX = 32,
 };
 
 typedef const unsigned char *Position;
@@ -36,6 +39,13 @@ typedef struct {
     int64_t microseconds;
 } Field;
 
+/* The text from the opening quote of a name to its value, as the previous record had it. */
+typedef struct {
+    uint64_t words[KEY_WORDS], masks[KEY_WORDS];
+    Py_ssize_t size; /* 0 if there is none */
+    Field *field;    /* NULL if the name is not requested */
+} Key;
+
 typedef struct {
     Field *fields;
     Py_ssize_t field_count;
@@ -44,6 +54,7 @@ typedef struct {
        hashing and comparing it in GROUP BY and joins. */
     PyObject **shared;
     size_t slots; /* a power of two */
+    Key keys[KEYS_MAX]; /* by position in the object. Records tend to have the same names in the same order. */
 } Decoder;
 
 /* ---------------------------------------------------------------- scanning */
@@ -160,7 +171,7 @@ static inline Position skip_colon(Position at) {
 
 static Position skip_nested(Position at, Position limit, int depth);
 
-static inline Position skip_value(Position at, Position limit, int depth) {
+static inline __attribute__((always_inline)) Position skip_value(Position at, Position limit, int depth) {
     int has_escape = 0;
     switch (*at) {
     case '"': return skip_string(at + 1, limit, &has_escape);
@@ -258,6 +269,14 @@ static inline Position read_typed(Decoder *decoder, Field *field, Position start
         *value = *end++ == '"' ? shared_timestamp(field, parse_timestamp(start + 1, end - start - 2)) : NULL;
         return *value == NULL ? NULL : end;
     }
+    if ((field->kind == 'i' || field->kind == 't') && *start > '0' && *start <= '9') {
+        int64_t number = 0;
+        for (end = start; is_digit(*end) && end - start < INTEGER_DIGITS_MAX; end++) number = number * 10 + (*end - '0');
+        if (*end == ',' || *end == '}') {
+            *value = field->kind == 'i' ? PyLong_FromLongLong(number) : shared_timestamp(field, microseconds_of_ms(number));
+            return *value == NULL ? NULL : end;
+        }
+    }
     if (field->kind == 'n' && *start != 'n') {
         const int is_quoted = *start == '"';
         if ((end = skip_number(start += is_quoted)) == NULL || (is_quoted && *end != '"')) return NULL;
@@ -288,6 +307,29 @@ static inline Field *find_field(Decoder *decoder, Position name, Py_ssize_t size
     return NULL;
 }
 
+static inline int has_key(Position at, Position limit, const Key *key) {
+    if (!key->size || limit - at < (Py_ssize_t)sizeof key->words) return 0;
+    uint64_t words[KEY_WORDS], difference = 0;
+    memcpy(words, at, sizeof words);
+    for (int index = 0; index < KEY_WORDS; index++) difference |= (words[index] ^ key->words[index]) & key->masks[index];
+    return !difference;
+}
+
+/* Read a name and its colon into `key`. */
+static Position read_key(Decoder *decoder, Position start, Position limit, Key *key, Py_ssize_t *next) {
+    int has_escape = 0;
+    Position at = *start == '"' ? skip_string(start + 1, limit, &has_escape) : NULL;
+    *key = (Key){.size = 0};
+    if (at == NULL || has_escape) return NULL;
+    key->field = find_field(decoder, start + 1, at - start - 2, next);
+    if ((at = skip_colon(at)) != NULL && at - start <= (Py_ssize_t)sizeof key->words) {
+        key->size = at - start;
+        memcpy(key->words, start, (size_t)key->size);
+        memset(key->masks, 0xff, (size_t)key->size);
+    }
+    return at;
+}
+
 /* Store the fields of a record in the columns. Returns whether the record was accepted. */
 static int read_record(Decoder *decoder, PyObject *record, Py_ssize_t row) {
     if (!PyBytes_CheckExact(record)) return record == Py_None;
@@ -295,12 +337,11 @@ static int read_record(Decoder *decoder, PyObject *record, Py_ssize_t row) {
     if (*(at = skip_space(at)) != '{') return 0;
     at = skip_space(at + 1);
     Py_ssize_t next = 0;
-    for (int has_more = *at != '}'; has_more;) {
-        Position name = at + 1;
-        int has_escape = 0;
-        if (*at != '"' || (at = skip_string(name, limit, &has_escape)) == NULL || has_escape) return 0;
-        Field *field = find_field(decoder, name, at - 1 - name, &next);
-        if ((at = skip_colon(at)) == NULL) return 0;
+    for (size_t position = 0, has_more = *at != '}'; has_more; position++) {
+        Key *key = &decoder->keys[position % KEYS_MAX];
+        if (has_key(at, limit, key)) at = skip_space(at + key->size);
+        else if ((at = read_key(decoder, at, limit, key, &next)) == NULL) return 0;
+        Field *field = key->field;
         PyObject *value = NULL;
         if ((at = field == NULL ? skip_value(at, limit, 0) : read_typed(decoder, field, at, limit, &value)) == NULL) return 0;
         if (field != NULL) {
@@ -344,9 +385,15 @@ static PyObject *read_records(Decoder *decoder, PyObject *records, Py_ssize_t co
     return rejected;
 }
 
+/* Start loading a record into the CPU cache. The records of a large batch have left it since they were read. */
+static inline void prefetch(const PyObject *record) {
+    for (uintptr_t offset = 64; offset <= 256; offset += 64) __builtin_prefetch((const void *)((uintptr_t)record + offset));
+}
+
 /* Read records that have all fields, or are None. Returns NULL without an error at the first other one. */
 static PyObject *read_complete_records(Decoder *decoder, PyObject *records, Py_ssize_t count) {
     for (Py_ssize_t row = 0; row < count; row++) {
+        if (row + PREFETCH_RECORDS < PyList_GET_SIZE(records)) prefetch(PyList_GET_ITEM(records, row + PREFETCH_RECORDS));
         PyObject *record = Py_NewRef(row < PyList_GET_SIZE(records) ? PyList_GET_ITEM(records, row) : Py_None);
         int is_accepted = read_record(decoder, record, row);
         for (Py_ssize_t index = 0; record != Py_None && index < decoder->field_count; index++) is_accepted &= decoder->fields[index].found > row;
@@ -361,7 +408,7 @@ static PyObject *read_complete_records(Decoder *decoder, PyObject *records, Py_s
 /* Implement `typed_fields` if there are `kinds`, and otherwise `json_fields`. */
 static PyObject *decode_records(PyObject *records, PyObject *names, const char *kinds, PyObject *decode) {
     const Py_ssize_t count = PyList_GET_SIZE(records);
-    Decoder decoder = {NULL, PyTuple_GET_SIZE(names), decode, NULL, 1};
+    Decoder decoder = {.field_count = PyTuple_GET_SIZE(names), .decode = decode, .slots = 1};
     while (decoder.slots < SHARED_SLOTS_MAX && decoder.slots < 2 * (size_t)count) decoder.slots *= 2;
     decoder.fields = PyMem_Calloc((size_t)decoder.field_count, sizeof(Field));
     decoder.shared = PyMem_Calloc(decoder.slots, sizeof(PyObject *));

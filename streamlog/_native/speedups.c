@@ -490,6 +490,5 @@ PyMODINIT_FUNC PyInit__speedups(void) {
         if (PyModule_AddFunctions(module, others[index]) < 0) Py_CLEAR(module);
     if (module != NULL && PyModule_AddFunctions(module, timestamp_functions) < 0) Py_CLEAR(module);
     if (module != NULL && PyModule_AddFunctions(module, copy_functions) < 0) Py_CLEAR(module);
-    if (module != NULL && PyModule_AddFunctions(module, merging_functions) < 0) Py_CLEAR(module);
     return module;
 }

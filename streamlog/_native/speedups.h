@@ -500,7 +500,7 @@ int read_log(LogRead *read, int64_t next_offset);
 
 /* ---------------------------------------------------------------- SQL timestamps: timestamps.c */
 
-extern PyMethodDef timestamp_functions[], merging_functions[];
+extern PyMethodDef timestamp_functions[];
 
 /* Load the datetime module's C API, which `new_timestamp` needs. Returns -1 on error. */
 int prepare_timestamps(void);
@@ -508,6 +508,7 @@ int prepare_timestamps(void);
 /* Convert `2026-01-05T10:00:00[.123][Z]`, or an int of milliseconds, to microseconds since the epoch. Both return
    -1 for any other form, and for a time that is not from 1970 to 9999. */
 int64_t parse_timestamp(const unsigned char *at, Py_ssize_t size);
+int64_t microseconds_of_ms(int64_t ms);
 int64_t timestamp_of_ms(PyObject *integer);
 
 /* Create a naive datetime from the result of either. */

@@ -47,10 +47,12 @@ int64_t parse_timestamp(const unsigned char *at, Py_ssize_t size) {
     return microseconds_of(year, month, day, hour * 3600 + minute * 60 + second, fraction);
 }
 
+int64_t microseconds_of_ms(int64_t ms) { return ms < 0 || ms > last_ms ? -1 : ms * 1000; }
+
 int64_t timestamp_of_ms(PyObject *integer) {
     int overflow;
     const long long ms = PyLong_AsLongLongAndOverflow(integer, &overflow);
-    return overflow || ms < 0 || ms > last_ms ? -1 : ms * 1000;
+    return overflow ? -1 : microseconds_of_ms(ms);
 }
 
 PyObject *new_timestamp(int64_t microseconds) {

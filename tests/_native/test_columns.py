@@ -13,7 +13,6 @@ from streamlog._native import speedups
 from streamlog.format import batch, batch_sealed
 from streamlog.format.compression import Codec
 from streamlog.streams.rows import batch as rows
-from streamlog.streams.tasks import store
 from tests._native.test_speedups import ITEMS, TIMES, columns, outcome
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
@@ -28,7 +27,6 @@ def both(function, *arguments):
         patch.setattr(batch_sealed, "decode_fields", None)
         patch.setattr(joining, "_joined", None)
         patch.setattr(rows, "_has_none", None)
-        patch.setattr(store, "with_suffix", None)
         return quick, outcome(function, *arguments)
 
 
@@ -71,12 +69,10 @@ def test_column_decoding_matches_python(given_columns, fields, codec, has_append
     assert quick == slow
 
 
-@given(st.lists(ITEMS | st.just("text") | st.just(0), max_size=20), st.integers(0, 10**13))
-def test_has_none_and_windowed_keys_match_python(column, start_ms):
+@given(st.lists(ITEMS | st.just("text") | st.just(0), max_size=20))
+def test_has_none_matches_python(column):
     quick, slow = both(rows.has_none, column)
     assert quick is slow is (None in column)
-    quick, slow = both(store.windowed_keys, column, start_ms)
-    assert quick == slow
     quick, slow = both(rows.has_none, tuple(column))
     assert quick is slow
 
@@ -87,13 +83,17 @@ def test_joining_columns_matches_python(parts):
         some, offset = [], 0
         for times in parts:
             offsets = range(offset, offset + len(times))
-            some.append(joining.Columns("t", 0, offsets, list(times), [b"%d" % at for at in offsets]))
+            headers = (tuple if offset % 2 else list)((("h", b"%d" % at),) for at in offsets)
+            some.append(
+                joining.Columns("t", 0, offsets, list(times), [b"%d" % at for at in offsets], None, headers)
+            )
             offset += len(times)
         return joining.joined(some)
 
     quick, slow = both(join)
     assert quick == slow
     assert quick.timestamps == [time for times in parts for time in times]
+    assert quick.headers == [(("h", key),) for key in quick.keys]
 
 
 def test_column_operations_do_not_leak_memory():
@@ -108,8 +108,6 @@ def test_column_operations_do_not_leak_memory():
             speedups.share_out([100, 5000, 5], [[b"k" * 40, 700, 800], [1000, 2000, 3000]], 6000, 100, 50, 0)
             speedups.share_out([100, 5000, 5], [[b"k" * 40, 700]], 6000, 100, 50, 0)
             speedups.share_out([100, 5000, -5], [[b"k" * 40, 700, 800]], 6000, 100, 50, 0)
-            speedups.with_suffix([b"k" * 40, b""], b"@%d" % count)
-            speedups.with_suffix([b"k" * 40, "text"], b"@%d" % count)
             speedups.joined([[b"k" * count, 1000], [], [b"v" * count]])
             speedups.joined([[b"k" * count, 1000], ()])
 

@@ -9,6 +9,7 @@ import random
 from collections import defaultdict
 from itertools import compress, product
 
+import msgspec
 import pytest
 
 import streamlog
@@ -49,6 +50,27 @@ def check(records):
 
 def test_records_of_every_shape():
     check(RECORDS)
+
+
+def test_names_that_differ_from_those_of_the_previous_record():
+    """The scanner first compares each name with the one at the same position of the previous record."""
+    rng = random.Random(1)
+    names = ["a", "ab", "bb", "b", "é", "", "a:", "\\u0061", "n" * 20, "n" * 21, "n" * 22]
+    colons = [":"] * 6 + [": ", ":  ", " :", ":" + " " * 30, ""]
+
+    def member():
+        return f'"{rng.choice(names)}"{rng.choice(colons)}{rng.randrange(10 ** rng.randrange(1, 25))}'
+
+    for count in (1, 2, 5, 40) * 10:
+        members, values = [f'"{rng.choice(names[:5])}":{number}' for number in range(count)], []
+        for _ in range(14):
+            changed = members.copy()
+            changed[rng.randrange(count)] = member()
+            values += [
+                f"{{{','.join(some)}{' ' * rng.choice([0, 30])}}}".encode() for some in (changed, members)
+            ]
+        assert speedups.json_fields(values, NAMES, msgspec.json.decode) is not None
+        assert decoded(value_formats._fields, values) == decoded(value_formats._fields_in_python, values)
 
 
 @pytest.mark.parametrize("template", [b'{"a":%b}', b'{"other":%b,"a":1}', b'{ "a" : [ %b ] , "bb" : 2 }'])

@@ -59,6 +59,14 @@ def test_every_value_as_every_type(check):
     assert {b"7", b"2.5"} <= set(accepted[DOUBLE])
 
 
+@pytest.mark.parametrize("end", [b"}", b" }", b',"b":0}', b"x}", b""])
+def test_integers_of_every_length(check, end):
+    for digits in range(1, 22):
+        for number in (b"9" * digits, b"1" + b"0" * (digits - 1)):
+            assert check([b'{"a":' + number + end], a=BIGINT) == (end not in (b"x}", b""))
+            check([b'{"a":' + number + end], a=TIMESTAMP)
+
+
 @pytest.mark.parametrize(("precision", "scale"), [(5, 2), (2, 2), (38, 0), (1000, 990)])
 def test_decimals(check, precision, scale):
     type = SqlType("DECIMAL", precision=precision, scale=scale)

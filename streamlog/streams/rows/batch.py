@@ -37,7 +37,6 @@ Later: TypeAlias = T | Callable[[], T]
 
 
 _has_none = getattr(speedups, "has_none", None)
-_running_max = getattr(speedups, "running_max", None)
 _types_in = getattr(speedups, "types_in", None)
 
 
@@ -157,10 +156,16 @@ class RowBatch:
             headers=self.headers,
         )
 
-    def with_timestamps(self, timestamps: list[int]) -> RowBatch:
-        """Return the same records with different timestamps."""
+    def with_timestamps(self, timestamps: list[int], newest_ms: int | None = None) -> RowBatch:
+        """Return the same records with different timestamps. `newest_ms` is the highest, if it is known."""
         return RowBatch(
-            self._keys, self._values, self._encoded, timestamps, self._order, headers=self.headers
+            self._keys,
+            self._values,
+            self._encoded,
+            timestamps,
+            self._order,
+            newest_ms=newest_ms,
+            headers=self.headers,
         )
 
     def with_keys(self, keys: list[bytes | None]) -> RowBatch:
@@ -190,8 +195,7 @@ class RowBatch:
 
 def running_max(timestamps: Iterable[int], newest_ms: int = -1) -> list[int]:
     """Return the highest timestamp so far at each position, starting from `newest_ms`."""
-    found: list[int] | None = None if _running_max is None else _running_max(timestamps, newest_ms)
-    return found or [newest_ms := time if time > newest_ms else newest_ms for time in timestamps]
+    return [newest_ms := time if time > newest_ms else newest_ms for time in timestamps]
 
 
 def has_none(column: Sequence[object]) -> bool:

@@ -16,7 +16,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate, cycle, pairwise
 from typing import TYPE_CHECKING, NamedTuple
 
-from streamlog._native import speedups
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import running_max
@@ -25,7 +24,6 @@ from streamlog.streams.tasks.progress import Progress
 if TYPE_CHECKING:
     from streamlog.streams.rows.event_time import EventTimes
 
-_merged_places = getattr(speedups, "merged_places", None)
 Frontier = tuple[int, int]
 """A time and a topic's rank. Records that are not available yet may be ordered anywhere after this point."""
 
@@ -243,9 +241,6 @@ def _time_at(lists: Sequence[list[int]], count: int) -> int:
 
 def merged_places(lists: tuple[list[int], ...]) -> list[list[int]]:
     """Return the position of each time after merging sorted lists. On a tie, the earlier list comes first."""
-    found: list[list[int]] | None = None if _merged_places is None else _merged_places(lists)
-    if found is not None:
-        return found
     times = [time for some in lists for time in some]
     places = [0] * len(times)
     for place, index in enumerate(sorted(range(len(times)), key=times.__getitem__)):

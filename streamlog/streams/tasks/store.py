@@ -23,7 +23,6 @@ from itertools import chain, compress, islice
 from operator import not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from streamlog._native import speedups
 from streamlog.client.serde import INT64
 from streamlog.streams.rows.formats import Bytes, Format, format_of
 from streamlog.streams.rows.typedefs import Value
@@ -36,7 +35,6 @@ if TYPE_CHECKING:
 WINDOW_MARK = b"@"
 MEMBER_MARK = b"\xff\x00\xfemember"
 """The start of the keys of members (see `aggregates/members.py`). It is not UTF-8, and is longer than a number."""
-with_suffix = getattr(speedups, "with_suffix", None)
 
 SAMPLE_KEYS: Final = 100
 """The number of keys whose spelling a step checks."""
@@ -463,8 +461,7 @@ def windowed_keys(keys: list[Any], start_ms: int | None) -> list[Any]:
     if start_ms is None:
         return keys
     mark = b"@%d" % start_ms
-    suffixed: list[Any] | None = None if with_suffix is None else with_suffix(keys, mark)
-    return [key + mark for key in keys] if suffixed is None else suffixed
+    return [key + mark for key in keys]
 
 
 def windowed_key(key: bytes, start_ms: int) -> bytes:
