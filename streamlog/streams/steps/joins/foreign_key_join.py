@@ -16,6 +16,9 @@ Sources: KIP-213, which compares hashes instead of versions; KIP-962.
 
 from __future__ import annotations
 
+from collections.abc import Callable, Iterator
+from itertools import repeat
+from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -47,6 +50,8 @@ if TYPE_CHECKING:
 
 Output = list[tuple["bytes | None", Value, int, int]]
 """The key, value, timestamp and position in the batch of each row."""
+PreparedRequest = tuple[tuple[Any, int, Value, bool], "bytes | None", Value, int]
+"""A subscription message, its encoded left value, and the right value and its timestamp, or None and -1."""
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(list[Any]).decode
 
@@ -197,20 +202,35 @@ class SubscriptionJoin:
     def __call__(self, requests: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
         self._index_restored()
         events: list[tuple[int, bool, Any, Any, int]] = []
-        for is_request, rows in ((False, changes), (True, requests)):
-            if rows is not None and len(rows):
-                kinds = [is_request] * len(rows)
-                events += zip(rows.order, kinds, rows.keys, rows.shown, rows.timestamps, strict=True)
+        if changes:
+            events += zip(changes.order, repeat(False), changes.keys, changes.shown, changes.timestamps)
+        if requests:
+            prepared = self._prepared(requests, changes)
+            events += zip(requests.order, repeat(True), requests.keys, prepared, requests.timestamps)
         self._output, self._changed = [], {}
-        for position, is_request, foreign_key, value, timestamp in sorted(events, key=lambda event: event[0]):
+        for position, is_request, foreign_key, value, timestamp in sorted(events, key=itemgetter(0)):
             if is_request:
-                self._on_request(foreign_key, value, changes, timestamp, position)
+                self._on_request(foreign_key, value, timestamp, position)
             else:
                 self._on_right_change(foreign_key, value, timestamp, position)
         if self._changed:
-            newest_ms = max(event[4] for event in events)
+            newest_ms = max(map(itemgetter(4), events))
             self._store.put(None, list(self._changed), list(self._changed.values()), newest_ms)
         return _rows(self._output)
+
+    def _prepared(self, requests: RowBatch, changes: RowBatch | None) -> Iterator[PreparedRequest]:
+        """Encode the left values of all requests, and look up the right rows of those that need a response."""
+        messages, keys, order = requests.shown, requests.keys, requests.order
+        rights: list[Value] = [None] * len(messages)
+        right_times = [-1] * len(messages)
+        if indexes := [index for index, key in enumerate(keys) if key is not None and messages[index][3]]:
+            lookups = [keys[index] for index in indexes], [order[index] for index in indexes], changes
+            found = zip(indexes, self._right.values(*lookups), self._right.timestamps(*lookups), strict=True)
+            for index, right, right_ms in found:
+                if right is not None:
+                    rights[index], right_times[index] = right, right_ms
+        encoded = self._format.encode([message[2] for message in messages])
+        return zip(messages, encoded, rights, right_times, strict=True)
 
     def _index_restored(self) -> None:
         """Rebuild the index if the store has been restored, which can happen again after a rebalance."""
@@ -221,9 +241,9 @@ class SubscriptionJoin:
                 self._subscribers.setdefault(_decode(stored_key)[0], {})[stored_key] = None
 
     def _on_request(
-        self, foreign_key: bytes | None, request: Any, changes: RowBatch | None, timestamp: int, position: int
+        self, foreign_key: bytes | None, request: PreparedRequest, timestamp: int, position: int
     ) -> None:
-        key, version, left, responds = request
+        (key, version, left, responds), encoded, right, right_ms = request
         if foreign_key is None:
             self._respond(key, version, left, None, timestamp, position)
             return
@@ -235,18 +255,18 @@ class SubscriptionJoin:
             if not subscribers:
                 del self._subscribers[foreign_key]
         else:
-            self._changed[stored_key] = [version, self._format.encode([left])[0], timestamp]
+            self._changed[stored_key] = [version, encoded, timestamp]
             subscribers[stored_key] = None
         if responds:
-            (right,) = self._right.values([foreign_key], [position], changes)
-            if right is not None:
-                timestamp = max(timestamp, *self._right.timestamps([foreign_key], [position], changes))
-            self._respond(key, version, left, right, timestamp, position)
+            self._respond(key, version, left, right, max(timestamp, right_ms), position)
 
     def _on_right_change(self, foreign_key: bytes, right: Value, timestamp: int, position: int) -> None:
-        for stored_key in self._subscribers.get(foreign_key, ()):
-            version, encoded, *left_ms = self._changed.get(stored_key) or self._store.entries.get(stored_key)
-            (left,) = self._format.decode([encoded])
+        stored_keys = self._subscribers.get(foreign_key)
+        if not stored_keys:
+            return
+        states = [self._changed.get(key) or self._store.entries.get(key) for key in stored_keys]
+        lefts = self._format.decode([state[1] for state in states])
+        for stored_key, (version, _, *left_ms), left in zip(stored_keys, states, lefts, strict=True):
             self._respond(_decode(stored_key)[1], version, left, right, max([timestamp, *left_ms]), position)
 
     def _respond(
@@ -275,23 +295,23 @@ class ResponseResolver:
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         changed: dict[Any, Any] = {}
         changed_ms: dict[Any, int] = {}
-        updates = []
-        for key, (version, result), timestamp, position in zip(
-            rows.keys, rows.shown, rows.timestamps, rows.order, strict=True
-        ):
+        accepted: list[int] = []
+        encoded_olds: Bytes = []
+        results = [result for _, result in rows.shown]
+        columns = rows.keys, rows.shown, self._format.encode(results), rows.timestamps
+        for index, (key, (version, _), encoded, timestamp) in enumerate(zip(*columns, strict=True)):
             before = changed[key] if key in changed else self._store.entries.get(key)
-            if before is not None and version < before[0]:
-                continue
-            old = None if before is None else self._format.decode([before[1]])[0]
-            changed[key], changed_ms[key] = [version, self._format.encode([result])[0]], timestamp
-            if old is not None or result is not None:
-                updates.append((key, result, timestamp, position, old))
-        if changed:
-            self._store.put(None, list(changed), list(changed.values()), list(changed_ms.values()))
-        if not updates:
+            if before is None or version >= before[0]:
+                changed[key], changed_ms[key] = [version, encoded], timestamp
+                accepted.append(index)
+                encoded_olds.append(None if before is None else before[1])
+        if not changed:
             return None
-        keys, values, timestamps, order, olds = (list(column) for column in zip(*updates, strict=True))
-        return RowBatch(keys, values, None, timestamps, order, olds)
+        self._store.put(None, list(changed), list(changed.values()), list(changed_ms.values()))
+        updates = RowBatch(rows.keys, results, None, rows.timestamps, rows.order).at(accepted)
+        updates.olds = self._format.decode(encoded_olds)
+        pairs = zip(updates.olds, updates.shown, strict=True)
+        return updates.where([old is not None or new is not None for old, new in pairs]) or None
 
 
 def _rows(output: Output) -> RowBatch | None:
@@ -309,25 +329,26 @@ def _repartition(parent: Node, name: str, format: Format) -> RepartitionNode:
 
     def send(task: Task, topic: str) -> Operate:
         def write(rows: RowBatch) -> None:
-            values: Bytes = []
-            for message in rows.shown:
-                index = len(message) // 2
-                (encoded,) = format.encode([message[index]])
-                values.append(_encode([*message[:index], encoded, *message[index + 1 :]]))
+            values: Bytes = list(map(_encode, _with_middle(rows.shown, format.encode)))
             task.sends.append(OutputRecords(topic, rows.keys, values, rows.timestamps))
 
         return write
 
     def receive(task: Task) -> Operate:
         def read(rows: RowBatch) -> RowBatch:
-            values = []
-            for encoded in rows.encoded or []:
-                message = _decode(encoded or b"")
-                index = len(message) // 2
-                message[index] = format.decode([message[index]])[0]
-                values.append(tuple(message))
-            return rows.with_values(values)
+            messages = [_decode(encoded or b"") for encoded in rows.encoded or []]
+            return rows.with_values(_with_middle(messages, format.decode))
 
         return read
 
     return RepartitionNode(parent, name, send=send, receive=receive)
+
+
+def _with_middle(messages: list[Any], convert: Callable[[list[Any]], list[Any]]) -> list[Any]:
+    """Convert the element at half the length of each message. All messages have the same length."""
+    if not messages:
+        return []
+    columns: list[Any] = list(zip(*messages, strict=True))
+    middle = len(columns) // 2
+    columns[middle] = convert(list(columns[middle]))
+    return list(zip(*columns, strict=True))
