@@ -55,7 +55,7 @@ KEYLESS_CHUNK_RECORDS: Final = 1000
 """Maximum number of consecutive keyless records that stick to one partition, regardless of their size."""
 
 STEP_RECORDS: Final = 1000
-"""Minimum number of records taken from the columns at a time when filling batches."""
+"""The number of records first taken from the columns. Their size shows how many of the rest fit in a batch."""
 
 
 class RecordAccumulator:
@@ -369,7 +369,7 @@ class RecordAccumulator:
                 self._append_piece(topic, partition, piece, piece_bytes, capacity_bytes, segments)
             start += step
             if start < total:
-                step = max(STEP_RECORDS, len(chunk.values) * capacity_bytes * 7 // (size_bytes * 8))
+                step = max(1, len(chunk.values) * capacity_bytes * 7 // (size_bytes * 8))
 
     def _append_piece(
         self,

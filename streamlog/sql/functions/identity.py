@@ -10,6 +10,7 @@ needed only for nested values and for undeclared columns with mixed types.
 from __future__ import annotations
 
 from collections.abc import Iterable
+from datetime import date, datetime, time
 from decimal import Decimal
 from math import nan
 from operator import ne
@@ -18,12 +19,14 @@ from typing import Any, Final, TypeVar
 import msgspec
 
 from streamlog.sql.typedefs import Column, SqlValue
+from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.formats import written_keys
 from streamlog.values.numbers import trimmed
 
 WHOLE_MAX: Final = 1 << 63
 """Floats of this magnitude or more keep their exponent notation instead of becoming integers."""
 _STORABLE: Final = frozenset({str, int, float, bool, type(None)})
+_WRITTEN_AS_STRINGS: Final = frozenset({date, time, datetime, Decimal})
 _NUMBERS: Final = frozenset({int, float, Decimal})
 ColumnT = TypeVar("ColumnT", bound=Column)
 
@@ -42,8 +45,10 @@ def are_several(kinds: set[type]) -> bool:
 
 def storable(column: Column, kept: tuple[type, ...] | None = None) -> list[SqlValue]:
     """Convert values to JSON's types or those in `kept`. Dates, times and decimals become strings."""
-    if isinstance(column, list) and _STORABLE.issuperset(map(type, column)):
-        return column
+    if isinstance(column, list):
+        kinds = types_in(column) - _STORABLE
+        if kinds <= _WRITTEN_AS_STRINGS:
+            return msgspec.to_builtins(column, builtin_types=kept) if kinds else column
     return [
         value
         if value is None or isinstance(value, (str, int, float))

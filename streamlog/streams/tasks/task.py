@@ -286,7 +286,8 @@ class Task:
                     for offset in sorted(errors.keys() - judged):
                         self.faults.judge(tp, offset, errors[offset], str(node))
                         judged.add(offset)
-                    own, skipped = rows.with_timestamps(times), culprits.union(errors)
+                    own = rows.with_timestamps(times, newest_ms if is_extracted else None)
+                    skipped = culprits.union(errors)
                 if skipped:
                     own = own.where([offset not in skipped for offset in columns.offsets])
                 if len(own):

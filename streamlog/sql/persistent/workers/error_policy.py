@@ -89,6 +89,10 @@ def dead_letters_of(entry: CatalogueEntry) -> str | None:
     return entry.dead_letters
 
 
+def _longest(column: Sequence[bytes | None]) -> int:
+    return max(map(len, filter(None, column)), default=0)
+
+
 _CONTAINERS: Final = frozenset({list, dict})
 
 
@@ -173,7 +177,7 @@ class QueryFaults(Faults):
     def check_output(self, sends: Sequence[OutputRecords]) -> None:
         for send in sends if self.bytes_max else ():
             limit = self.bytes_max.get(send.topic)
-            if limit is None:
+            if limit is None or _longest(send.keys) + _longest(send.values) + RECORD_OVERHEAD_BYTES <= limit:
                 continue
             pairs = zip(send.keys, send.values, strict=True)
             size = max((len(key or b"") + len(value or b"") for key, value in pairs), default=0)
