@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from streamlog.testing import simulation
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.job_queue import EVENTS
 from streamlog.testing.fuzz.options import draw
@@ -36,3 +37,4 @@ def test_mutation_is_detected(mutation) -> None:
     with mutated(mutation), pytest.raises(InvariantViolatedError, match=r"JobsFinishOnce|ScheduledOnce"):
         for seed in range(30):
             run_queue_only(seed)
+    assert not simulation._in_use, "the failed run left its cluster open"

@@ -173,8 +173,12 @@ class ReaderCluster(Cluster):
         """Close consumers and state stores. The last reader also closes the environments. Idempotent."""
         if self._closed or closes_in_thread(self):
             return
-        for call in list(self._called_before_closing.values()):
-            call()
+        try:
+            call_all(list(self._called_before_closing.values()))
+        finally:
+            self._close_clients(exit_exception, commit)
+
+    def _close_clients(self, exit_exception: BaseException | None, commit: bool) -> None:
         self._closed = True
         self._consumers.stop()
         for consumer in list(self._consumers):

@@ -668,8 +668,12 @@ class Cluster(
                 return
         if self._sql is not None and not self._backend.closed:
             self._sql.close()  # first, because running queries still use the cluster
-        for call in list(self._called_before_closing.values()):
-            call()
+        try:
+            call_all(list(self._called_before_closing.values()))
+        finally:
+            self._close_clients(exit_exception, commit)
+
+    def _close_clients(self, exit_exception: BaseException | None, commit: bool) -> None:
         self._closed = True
         try:
             ends: list[Callable[[], None]] = [self._consumers.stop, self._producers.stop]

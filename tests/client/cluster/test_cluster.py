@@ -14,6 +14,7 @@ import pytest
 
 import streamlog
 from streamlog import Cluster
+from streamlog.client.cluster.internals import before_closing
 from streamlog.client.producing.producer import backend_of
 from streamlog.errors import (
     ClosedError,
@@ -332,6 +333,22 @@ def test_interrupted_close_is_completed_by_closing_again(tmp_path: Path, kind: t
         cluster.close()
         with streamlog.open(tmp_path / f"{point}") as again:
             assert again.topic("t")[0].high_watermark == 1, where
+
+
+@pytest.mark.parametrize("mode", ["rw", "r"])
+def test_failure_to_close_one_component_closes_the_others_and_the_cluster(tmp_path: Path, mode: str) -> None:
+    streamlog.open(tmp_path / "d", sync="off").close()
+    cluster, closed = streamlog.open(tmp_path / "d", mode=mode), []
+
+    def fail() -> None:
+        raise ConfigError("the first component fails")
+
+    before_closing(cluster, fail)
+    before_closing(cluster, lambda: closed.append("second"))
+    with pytest.raises(ConfigError, match="first component"):
+        cluster.close()
+    assert closed == ["second"]
+    assert cluster.closed
 
 
 def test_closing_reports_unretrieved_delivery_errors() -> None:
