@@ -78,7 +78,8 @@ def test_importing_and_reading_load_no_slow_modules(tmp_path: Path) -> None:
 def test_program_that_only_writes_does_not_load_consumers(tmp_path: Path) -> None:
     program = """if True:
         import sys
-        sys.modules["streamlog.client.consuming"] = None  # importing it fails
+        sys.modules["streamlog.client.consuming.consumer"] = None  # importing it fails
+        sys.modules["streamlog.backends.local.consumer"] = None
         import streamlog
         with streamlog.open(sys.argv[1]) as cluster, cluster.producer() as producer:
             cluster.create_topic("t", partitions=2)
