@@ -8,6 +8,7 @@ directory's owner is stopped or Kafka is unreachable.
 from __future__ import annotations
 
 import signal
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -20,18 +21,42 @@ SLICE_SECONDS: Final = 0.1
 
 @contextmanager
 def command_signals() -> Iterator[None]:
-    """Make SIGTERM stop a command like Ctrl-C, and restore the handlers of both signals afterwards."""
+    """Make SIGTERM stop a command like Ctrl-C, and restore the handlers of both signals afterwards.
+
+    Python discards an exception that a signal raises inside a finalizer, and the command would keep running. Such
+    an exception is raised again.
+    """
     before = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
+    report = sys.unraisablehook
+
+    def on_unraisable(unraisable: sys.UnraisableHookArgs) -> None:
+        if unraisable.exc_type in (KeyboardInterrupt, Terminated):
+            _raise_in_next_call(unraisable.exc_type)
+        else:
+            report(unraisable)
+
     try:
+        sys.unraisablehook = on_unraisable
         if before[signal.SIGTERM] is signal.SIG_DFL:
             with suppress(ValueError):  # only the main thread can install signal handlers
                 signal.signal(signal.SIGTERM, _terminate)
         yield
     finally:
+        sys.unraisablehook = report
         for number, handler in before.items():
             if handler is not None and signal.getsignal(number) is not handler:
                 with suppress(ValueError):
                     signal.signal(number, handler)
+
+
+def _raise_in_next_call(interrupt: type[BaseException]) -> None:
+    """Raise at the start of this thread's next Python function, which is where a signal handler could raise too."""
+
+    def on_event(frame: object, event: str, argument: object) -> None:
+        if event == "call":
+            raise interrupt  # Python then removes this profile function.
+
+    sys.setprofile(on_event)
 
 
 def _terminate(number: int, frame: object) -> None:

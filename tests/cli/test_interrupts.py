@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import sys
 
 import pytest
 
@@ -27,6 +28,37 @@ def test_first_signal_requests_a_stop_second_raises_and_third_is_fatal(
                 signal.raise_signal(number)
         assert signal.getsignal(number) is signal.SIG_DFL  # also while the cluster is closed
     assert [signal.getsignal(n) for n in (signal.SIGINT, signal.SIGTERM)] == before
+
+
+class Finalized:
+    def __init__(self, finalize) -> None:
+        self.finalize = finalize
+
+    def __del__(self) -> None:
+        self.finalize()
+
+
+@pytest.mark.parametrize(
+    ("number", "error"), [(signal.SIGINT, KeyboardInterrupt), (signal.SIGTERM, Terminated)]
+)
+def test_signal_inside_a_finalizer_stops_the_command(number: int, error: type[BaseException]) -> None:
+    def work() -> None:
+        pytest.fail("the signal was lost")
+
+    with pytest.raises(error), command_signals():
+        finalized = [Finalized(list), Finalized(lambda: signal.raise_signal(number)), Finalized(list)]
+        finalized.clear()  # The finalizer that runs next discards the exception again.
+        work()
+    assert sys.getprofile() is None
+
+
+def test_other_errors_of_finalizers_are_still_reported(monkeypatch) -> None:
+    reported = []
+    monkeypatch.setattr(sys, "unraisablehook", lambda unraisable: reported.append(unraisable.exc_type))
+    before = sys.unraisablehook
+    with command_signals():
+        Finalized(lambda: 1 / 0)
+    assert (reported, sys.unraisablehook) == ([ZeroDivisionError], before)
 
 
 def test_interrupts_can_be_used_outside_the_main_thread() -> None:

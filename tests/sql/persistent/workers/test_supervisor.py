@@ -185,12 +185,16 @@ def test_run_flag_keeps_queries_running_until_a_signal(tmp_path: Path, sign) -> 
         cluster.sql("PAUSE per_page")
     command = [sys.executable, "-m", "streamlog", "sql", "--dir", str(path), "RESUME per_page", "--run"]
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, env=dict(os.environ)) as owner:
-        # RESUME can write the result before the command starts to run the queries, so wait for its note.
-        assert any("running per_page; press Ctrl-C to stop" in line for line in owner.stderr)
-        with streamlog.open(path, mode="r") as reader:
-            until(lambda: "per_page" in reader.topics and written(reader) == [(b"/", b'{"n":1}')], seconds=60)
-        owner.send_signal(sign)
-        stderr = owner.communicate()[1]
+        try:
+            # RESUME can write the result before the command starts to run the queries, so wait for its note.
+            assert any("running per_page; press Ctrl-C to stop" in line for line in owner.stderr)
+            with streamlog.open(path, mode="r") as reader:
+                until(lambda: "per_page" in reader.topics and written(reader), seconds=60)
+                assert written(reader) == [(b"/", b'{"n":1}')]
+            owner.send_signal(sign)
+            stderr = owner.communicate(timeout=60)[1]
+        finally:
+            owner.kill()
     assert "Traceback" not in stderr
     with streamlog.open(path) as cluster:
         assert [row.n for row in cluster.sql("SELECT n FROM per_page")] == [1]
