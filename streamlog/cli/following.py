@@ -12,6 +12,7 @@ from streamlog.runtime import Service, ThreadedRuntime
 
 if TYPE_CHECKING:
     from streamlog import Cluster
+    from streamlog.cli.interrupts import Interrupts
     from streamlog.cli.terminal import Terminal
 
 CHECK_MS: Final = 250
@@ -55,8 +56,13 @@ class FollowedTopics:
 
 
 @contextmanager
-def watching_directory(cluster: Cluster, stop: Callable[[], object]) -> Iterator[None]:
-    """Call `stop` from another thread once the directory is deleted or replaced, and raise that after the block."""
+def watching_directory(
+    cluster: Cluster, stop: Callable[[], object], interrupts: Interrupts | None = None
+) -> Iterator[None]:
+    """Call `stop` from another thread once the directory is deleted or replaced, and raise that after the block.
+
+    `stop` is also called once `interrupts` has received a signal.
+    """
     found: list[StaleDirectoryError] = []
 
     def check(now_ms: int) -> int:
@@ -64,6 +70,7 @@ def watching_directory(cluster: Cluster, stop: Callable[[], object]) -> Iterator
             check_directory(cluster)
         except StaleDirectoryError as error:
             found[:] = [error]
+        if found or (interrupts is not None and interrupts.requested):
             stop()  # repeated, because the block may not have begun to wait
         return now_ms + CHECK_MS
 

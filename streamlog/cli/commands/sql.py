@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import signal
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, nullcontext
@@ -14,6 +15,7 @@ from typing import Any, Final, TextIO
 from streamlog.cli.arguments import Commands, add_command, add_kafka_config
 from streamlog.cli.commands.sql_output import write
 from streamlog.cli.following import watching_directory
+from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import is_url, reading, writing
 from streamlog.cli.terminal import Terminal
 from streamlog.client.rows import Rows
@@ -84,12 +86,14 @@ def _is_interactive() -> bool:
 
 
 def _keep_running(arguments: argparse.Namespace, terminal: Terminal) -> int:
-    with writing(arguments) as cluster:
+    with writing(arguments) as cluster, Interrupts() as interrupts:
         names = [row.name for row in cluster.sql("SHOW QUERIES")]
         if names:
             terminal.note(f"running {', '.join(names)}; press Ctrl-C to stop")
-        with watching_directory(cluster, cluster.sql.stop):
+        with watching_directory(cluster, cluster.sql.stop, interrupts):
             cluster.sql.run()
+    if interrupts.requested == signal.SIGTERM:  # Ctrl-C is the normal way to stop.
+        interrupts.raise_requested()
     return 0
 
 

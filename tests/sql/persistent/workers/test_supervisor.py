@@ -196,8 +196,29 @@ def test_run_flag_keeps_queries_running_until_a_signal(tmp_path: Path, sign) -> 
         finally:
             owner.kill()
     assert "Traceback" not in stderr
+    assert owner.returncode == (0 if sign == signal.SIGINT else 143)
     with streamlog.open(path) as cluster:
         assert [row.n for row in cluster.sql("SELECT n FROM per_page")] == [1]
+
+
+SIGNALED_AT_START = """
+import signal, sys
+from streamlog.cli import main
+from streamlog.sql.persistent.workers.worker import Worker
+
+start = Worker.start
+Worker.start = lambda *arguments: (signal.raise_signal(signal.SIGTERM), start(*arguments))
+sys.exit(main(["sql", "--dir", sys.argv[1], "SHOW QUERIES", "--run"]))
+"""
+
+
+def test_run_flag_stops_if_the_signal_arrives_while_a_query_starts(tmp_path: Path) -> None:
+    with streamlog.open(tmp_path) as cluster:
+        cluster.sql("CREATE STREAM clicks (page STRING) WITH (partitions=2)")
+        cluster.sql(COUNT)
+    command = [sys.executable, "-c", SIGNALED_AT_START, str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60)
+    assert (done.returncode, done.stderr.splitlines()[-1]) == (143, "streamlog: terminated")
 
 
 SIGNATURES = """
