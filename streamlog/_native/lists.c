@@ -2,7 +2,7 @@
 
        write_pairs, write_columns    write as many whole batches as the records fill
        split_pairs, column_bytes,
-       by_partition, chosen          helpers for the general path */
+       by_partition                  helpers for the general path */
 #include "speedups.h"
 
 #define ATTRIBUTES(X)                                                                                                          \
@@ -280,30 +280,6 @@ static PyObject *by_partition(PyObject *module, PyObject *const *args, Py_ssize_
     Py_RETURN_NONE;
 }
 
-PyDoc_STRVAR(chosen_doc,
-             "chosen(column, indexes) -> list | None\n\n"
-             "Return the items of `column` at `indexes`. Both must be lists. See `Outgoing.chosen`.");
-
-static PyObject *chosen(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
-    (void)module;
-    if (nargs != 2) return PyErr_Format(PyExc_TypeError, "chosen() takes 2 arguments");
-    RETURN_NONE_UNLESS(PyList_CheckExact(args[0]) && PyList_CheckExact(args[1]));
-    Py_ssize_t count = PyList_GET_SIZE(args[1]);
-    PyObject *found = PyList_New(count);
-    for (Py_ssize_t position = 0; found != NULL && position < count; position++) {
-        PyObject *number = PyList_GET_SIZE(args[1]) == count ? PyList_GET_ITEM(args[1], position) : Py_None;
-        Py_ssize_t index = PyLong_CheckExact(number) ? PyLong_AsSsize_t(number) : -1;
-        /* Leave negative and invalid indexes to Python. */
-        if (index < 0 || index >= PyList_GET_SIZE(args[0])) {
-            PyErr_Clear();
-            Py_DECREF(found);
-            Py_RETURN_NONE;
-        }
-        PyList_SET_ITEM(found, position, Py_NewRef(PyList_GET_ITEM(args[0], index)));
-    }
-    return found;
-}
-
 PyDoc_STRVAR(column_bytes_doc,
              "column_bytes(column) -> int | None\n\n"
              "Return the total size in bytes of a list of bytes and None.");
@@ -319,7 +295,6 @@ static PyObject *column_bytes(PyObject *module, PyObject *list) {
 
 PyMethodDef list_functions[] = {
     {"by_partition", (PyCFunction)(void (*)(void))by_partition, METH_FASTCALL, by_partition_doc},
-    {"chosen", (PyCFunction)(void (*)(void))chosen, METH_FASTCALL, chosen_doc},
     {"column_bytes", column_bytes, METH_O, column_bytes_doc},
     {"split_pairs", split_pairs, METH_O, split_pairs_doc},
     {"write_columns", (PyCFunction)(void (*)(void))write_columns, METH_FASTCALL, write_columns_doc},

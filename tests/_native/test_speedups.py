@@ -134,10 +134,7 @@ def test_key_partitioning_matches_python(keys, partitions):
 
 
 @needs_it
-def test_chosen_selects_by_index_and_falls_back_on_other_input():
-    assert speedups.chosen(["a", "b", "c"], [2, 0, 2]) == ["c", "a", "c"]
-    for others in ([3], [-1], [1.0], [2**70], (1,)):
-        assert speedups.chosen(["a", "b", "c"], others) is None
+def test_by_partition_falls_back_on_other_keys():
     assert speedups.by_partition([b"a", "text"], 2, 0) is None
 
 

@@ -77,8 +77,7 @@ class Outgoing(NamedTuple):
 
 
 def _chosen(column: list[ResultT], indexes: list[int]) -> list[ResultT]:
-    found: list[ResultT] | None = None if speedups is None else speedups.chosen(column, indexes)
-    return [column[index] for index in indexes] if found is None else found
+    return [column[index] for index in indexes]
 
 
 def column_bytes(column: list[bytes | None]) -> int:
