@@ -215,9 +215,11 @@ def _share_clients(cluster: Cluster) -> Iterator[str]:
     with suppress(StreamlogError):  # the members cannot be determined
         groups = LocalShareGroups(brokers_of(cluster))
         for name in queue_names(cluster, QUEUES_MS) if _all_brokers_running(cluster) else ():
-            for member in groups.describe(name).members.values():
-                if not member.incarnation:
-                    yield f"consumer of client {member.client_id!r} is still in share group {name!r}; close it"
+            yield from (
+                f"consumer of client {member.client_id!r} is still in share group {name!r}; close it"
+                for member in groups.describe(name).members.values()
+                if not member.incarnation
+            )
 
 
 def _is_closed_static(cluster: Cluster, group: str, member: GroupMember) -> bool:

@@ -160,10 +160,8 @@ class KafkaShareGroups:
             pool.members += 1
             is_first = pool.members == 1
         try:
-            for topic in topics if is_first else ():
-                if find_topic(self._cluster, topic) is None:
-                    message = "subscribed to %r, which does not exist; jobs will arrive once it is created"
-                    pool.log.warn("missing topics", message, topic)
+            if is_first:
+                self._warn_of_missing_topics(pool)
             with pool.lock:
                 pool.config, records_max = group_config, config.max_poll_records
                 pool.connect(min(records_max, WORKER_RECORDS_MAX) if is_worker else records_max)
@@ -172,6 +170,12 @@ class KafkaShareGroups:
             raise
         is_empty = partial(self._progress(group_id).is_empty, pool) if config.stop_at_end else None
         return KafkaShareMembership(pool, is_worker, is_empty, partial(self._leave, key))
+
+    def _warn_of_missing_topics(self, pool: SharePool) -> None:
+        for topic in pool.topics:
+            if find_topic(self._cluster, topic) is None:
+                message = "subscribed to %r, which does not exist; jobs will arrive once it is created"
+                pool.log.warn("missing topics", message, topic)
 
     def _leave(self, key: object) -> None:
         with self._lock:

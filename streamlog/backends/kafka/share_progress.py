@@ -94,14 +94,15 @@ class ShareProgress:
 
     def oldest_age(self, backlogs: dict[TopicPartition, Backlog]) -> float | None:
         """Return the age that the oldest job has if jobs finish in order. The one at `start` may be finished."""
-        connection, timestamps = self._connection, []
+        connection, found = self._connection, []
         for tp, backlog in backlogs.items():
             if backlog.lag:
                 with suppress(OffsetOutOfRangeError, TopicAuthorizationError):
                     _, batches = connection.reader.read(
                         connection.any_replica(*tp), backlog.end - backlog.lag, 1
                     )
-                    timestamps += [batch.found[0].timestamp for batch in batches if batch.found]
+                    found += batches
+        timestamps = [batch.found[0].timestamp for batch in found if batch.found]
         return max(0, connection.runtime.clock.wall_ms() - min(timestamps)) / 1000 if timestamps else None
 
     def is_empty(self, pool: SharePool) -> bool:

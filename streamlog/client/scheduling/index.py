@@ -245,8 +245,11 @@ def unreadable(cluster: Cluster, summary: Summary) -> dict[tuple[str, int], int]
             return not isinstance(error, UnknownTopicOrPartitionError)
         return view.last_stable_offset <= offset < view.high_watermark
 
-    with backend.together():
+    def pending() -> dict[tuple[str, int], int]:
         return {entry[:2]: entry[2] for entry in summary.enqueued if is_pending(*entry)}
+
+    with backend.together():
+        return pending()
 
 
 def _is_job_key(key: bytes | None) -> bool:

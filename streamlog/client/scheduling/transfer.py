@@ -104,11 +104,10 @@ class Transfer:
         """Move jobs that were chosen at `checkpoint`, and return the offset after the summary."""
         offsets = unreadable(self._cluster, checkpoint.summary)
         postponed = [due for due in chosen if due.problem]
+        ready = {due.key: due.job for due in chosen if due.job and not due.problem}
         with producer.transaction():
             confirm()
-            offsets |= self._enqueue(
-                producer, {due.key: due.job for due in chosen if due.job and not due.problem}
-            )
+            offsets |= self._enqueue(producer, ready)
             for due in postponed:
                 self._postpone(producer, due)
             producer.send_columns(self._name, [None] * len(chosen), [due.key for due in chosen], partition=0)

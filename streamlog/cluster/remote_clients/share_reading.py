@@ -150,10 +150,17 @@ class ShareRead:
             is_same = (now.topic_id, now.epochs) == (self._log.topic_id, self._log.epochs)
             if not is_same or acquired[0].first < now.start or acquired[-1].end > view.high_watermark:
                 raise OffsetNotAvailableError(f"{partition.name} changed during a fetch; try again")
-            all(self._read_span(snapshot, partition, span, level) for span in acquired)
+            self._read_spans(snapshot, partition, acquired, level)
         if self.batches:
             count = sum([span.end - span.first for span in self.delivered])
             partition.meters.fetched(count, self.size_bytes, begun_ns)
+
+    def _read_spans(
+        self, snapshot: Snapshot, partition: Partition, spans: list[Acquired], level: str
+    ) -> None:
+        for span in spans:
+            if not self._read_span(snapshot, partition, span, level):
+                return
 
     def _read_span(self, snapshot: Snapshot, partition: Partition, span: Acquired, level: str) -> bool:
         """Read consecutive offsets, and return whether all of them fit."""

@@ -100,14 +100,16 @@ class ShareSession:
                 listener.reactor.soon(self._release)
 
         with suppress(StreamlogError):  # the next coordinator releases all records
-            held = [
-                share_events.Acknowledgement(
-                    tp, progress.topic_id, span.first, span.end, share_events.RELEASE
-                )
-                for tp, progress in machine_of(listener.cluster, self.group_id).state.partitions.items()
-                for span in progress.held
-                if span.member_id == self.member_id and tp in self.sources
-            ]
-            if held:
-                event = share_events.ShareFetch(self.member_id, held)
+            if releases := self._releases():
+                event = share_events.ShareFetch(self.member_id, releases)
                 post(listener.cluster, ShareRequest(self.group_id, event), done)
+
+    def _releases(self) -> list[share_events.Acknowledgement]:
+        """Return a release for each range of records that the member holds through this session."""
+        state = machine_of(self.connection.listener.cluster, self.group_id).state
+        return [
+            share_events.Acknowledgement(tp, progress.topic_id, span.first, span.end, share_events.RELEASE)
+            for tp, progress in state.partitions.items()
+            for span in progress.held
+            if span.member_id == self.member_id and tp in self.sources
+        ]
