@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias, TypeVar
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.errors import ConfigError
 from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import Headers, Record
@@ -21,6 +22,7 @@ T = TypeVar("T")
 FIELDS: Final = ("key", "value", "timestamp", "headers")
 _ALLOWED: Final = (*FIELDS, HAS_VALUE)
 Fields: TypeAlias = frozenset[str]
+_joined = getattr(speedups, "joined", None)
 
 
 class Columns(msgspec.Struct, frozen=True):
@@ -153,7 +155,10 @@ def joined(parts: Sequence[Columns]) -> Columns:
 
 
 def _joined_lists(lists: list[list[T]]) -> list[T]:
-    """Concatenate lists. The first one is extended in place."""
+    """Concatenate lists. The input lists may be modified or emptied."""
+    found: list[T] | None = None if _joined is None else _joined(lists)
+    if found is not None:
+        return found
     first, *others = lists
     for other in others:
         first.extend(other)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 import streamlog
-from streamlog.columns import FIELDS, Columns, checked_fields, columns_of, joined
+from streamlog.columns import FIELDS, checked_fields, columns_of, joined
 from streamlog.errors import ConfigError
 from streamlog.record import Record
 
@@ -43,12 +43,3 @@ def test_joined_parts_equal_the_columns_of_all_records(numbers: list[int], data:
 def test_invalid_fields_are_rejected(fields: Any) -> None:
     with pytest.raises(ConfigError, match="'key', 'value', 'timestamp', 'headers'"):
         checked_fields(fields)
-
-
-def test_joined_columns_keep_their_order():
-    def part(start, end, kind):
-        offsets = range(start, end)
-        keys = [b"%d" % offset for offset in offsets]
-        return Columns("t", 0, offsets, list(offsets), keys, None, kind((("h", key),) for key in keys))
-
-    assert joined([part(0, 2, tuple), part(2, 3, list), part(3, 6, tuple)]) == part(0, 6, list)

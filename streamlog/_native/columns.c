@@ -5,7 +5,7 @@
    again after such an allocation.
 
        decode_fields     Batch.columns for the requested fields
-       has_none          finds None without comparing the other values
+       has_none, joined  operations on any column
        share_out         assigns rows to windows: streams/rows/windows.py */
 #include "speedups.h"
 
@@ -284,7 +284,7 @@ static PyObject *share_out(PyObject *module, PyObject *const *args, Py_ssize_t n
     Py_RETURN_NONE;
 }
 
-/* ---------------------------------------------------------------- any column: streams/rows/batch.py */
+/* ---------------------------------------------------------------- any column: streams/rows/batch.py, columns.py */
 
 PyDoc_STRVAR(has_none_doc,
              "has_none(column) -> bool | None\n\n"
@@ -298,9 +298,47 @@ static PyObject *has_none(PyObject *module, PyObject *column) {
     return PyBool_FromLong(at < end);
 }
 
+PyDoc_STRVAR(joined_doc,
+             "joined(lists) -> list | None\n\n"
+             "Concatenate lists by moving their elements, which leaves them empty.");
+
+/* Return the total length of the lists, or -1 if an item is not a list. */
+static Py_ssize_t count_all(PyObject *lists) {
+    Py_ssize_t count = 0;
+    for (Py_ssize_t index = 0; index < PyList_GET_SIZE(lists); index++) {
+        PyObject *list = PyList_GET_ITEM(lists, index);
+        if (!PyList_CheckExact(list)) return -1;
+        count += PyList_GET_SIZE(list);
+    }
+    return count;
+}
+
+static PyObject *joined(PyObject *module, PyObject *lists) {
+    (void)module;
+    RETURN_NONE_UNLESS(PyList_CheckExact(lists));
+    Py_ssize_t count = count_all(lists), filled = 0;
+    RETURN_NONE_UNLESS(count >= 0);
+    PyObject *found = PyList_New(count);
+    if (found == NULL) return NULL;
+    if (count_all(lists) != count) {
+        Py_DECREF(found);
+        Py_RETURN_NONE;
+    }
+    /* Move the references, which avoids touching the elements. */
+    for (Py_ssize_t index = 0; index < PyList_GET_SIZE(lists); index++) {
+        PyListObject *list = (PyListObject *)PyList_GET_ITEM(lists, index);
+        Py_ssize_t size = Py_SIZE(list);
+        if (size) memcpy(((PyListObject *)found)->ob_item + filled, list->ob_item, (size_t)size * sizeof(PyObject *));
+        Py_SET_SIZE(list, 0);
+        filled += size;
+    }
+    return found;
+}
+
 PyMethodDef column_functions[] = {
     {"decode_fields", (PyCFunction)(void (*)(void))decode_fields, METH_FASTCALL, decode_fields_doc},
     {"has_none", has_none, METH_O, has_none_doc},
+    {"joined", joined, METH_O, joined_doc},
     {"share_out", (PyCFunction)(void (*)(void))share_out, METH_FASTCALL, share_out_doc},
     {NULL, NULL, 0, NULL},
 };

@@ -488,6 +488,7 @@ PyMODINIT_FUNC PyInit__speedups(void) {
                                    consuming_functions, sending_functions, writing_functions, json_functions,    vector_functions};
     for (size_t index = 0; module != NULL && index < sizeof others / sizeof *others; index++)
         if (PyModule_AddFunctions(module, others[index]) < 0) Py_CLEAR(module);
+    if (module != NULL && PyModule_AddFunctions(module, timestamp_functions) < 0) Py_CLEAR(module);
     if (module != NULL && PyModule_AddFunctions(module, copy_functions) < 0) Py_CLEAR(module);
     return module;
 }

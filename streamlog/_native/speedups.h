@@ -500,6 +500,7 @@ int read_log(LogRead *read, int64_t next_offset);
 
 /* ---------------------------------------------------------------- SQL timestamps: timestamps.c */
 
+extern PyMethodDef timestamp_functions[];
 
 /* Load the datetime module's C API, which `new_timestamp` needs. Returns -1 on error. */
 int prepare_timestamps(void);

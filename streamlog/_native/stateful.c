@@ -1,5 +1,119 @@
-/* The inner loop of stream joins: streams/steps/joins/candidates.py. */
+/* The inner loops of joins and of stored rows: streams/steps/joins/candidates.py and sql/persistent/nested/stored_rows.py. */
 #include "speedups.h"
+
+#include <datetime.h>
+
+/* ---------------------------------------------------------------- rows as MessagePack */
+
+enum { FIELDS_MAX = 256, ROW_BYTES_MAX = 8192, SCALAR_BYTES_MAX = 32 };
+
+static unsigned char *put_integer(unsigned char *to, int64_t number) {
+    if (number >= -32 && number < 128) return put_big_endian(to, (uint64_t)number, 1);
+    const int power = number < 0 ? (number < INT8_MIN) + (number < INT16_MIN) + (number < INT32_MIN)
+                                 : (number > UINT8_MAX) + (number > UINT16_MAX) + (number > UINT32_MAX);
+    *to++ = (unsigned char)((number < 0 ? 0xd0 : 0xcc) + power);
+    return put_big_endian(to, (uint64_t)number, 1 << power);
+}
+
+/* Write a string or bytes. Returns NULL if that would pass `end`. */
+static unsigned char *put_data(unsigned char *to, const unsigned char *end, const char *data, Py_ssize_t size, int is_string) {
+    if (data == NULL || size > end - to - 3) return NULL;
+    if (is_string && size < 32) {
+        *to++ = (unsigned char)(0xa0 | size);
+    } else {
+        *to++ = (unsigned char)((is_string ? 0xd9 : 0xc4) + (size > UINT8_MAX));
+        to = put_big_endian(to, (uint64_t)size, 1 + (size > UINT8_MAX));
+    }
+    memcpy(to, data, (size_t)size);
+    return to + size;
+}
+
+static unsigned char *put_string(unsigned char *to, const unsigned char *end, PyObject *string) {
+    Py_ssize_t size = 0;
+    const char *data = string == NULL ? NULL : PyUnicode_AsUTF8AndSize(string, &size);
+    return put_data(to, end, data, size, 1);
+}
+
+static inline unsigned char *put_digits(unsigned char *to, int separator, int number, int count) {
+    *to++ = (unsigned char)separator;
+    for (int index = count; index--; number /= 10) to[index] = (unsigned char)('0' + number % 10);
+    return to + count;
+}
+
+static unsigned char *put_datetime(unsigned char *to, PyObject *value) {
+    const int microsecond = PyDateTime_DATE_GET_MICROSECOND(value);
+    to = put_digits(to, 0xa0 | (microsecond ? 26 : 19), PyDateTime_GET_YEAR(value), 4);
+    to = put_digits(to, '-', PyDateTime_GET_MONTH(value), 2);
+    to = put_digits(to, '-', PyDateTime_GET_DAY(value), 2);
+    to = put_digits(to, 'T', PyDateTime_DATE_GET_HOUR(value), 2);
+    to = put_digits(to, ':', PyDateTime_DATE_GET_MINUTE(value), 2);
+    to = put_digits(to, ':', PyDateTime_DATE_GET_SECOND(value), 2);
+    return microsecond ? put_digits(to, '.', microsecond, 6) : to;
+}
+
+/* Write a field. `kind` is the type that it is read back from a string as, or None. Returns NULL to fall back. */
+static unsigned char *put_field(unsigned char *to, const unsigned char *end, PyObject *value, PyObject *kind) {
+    if (value == NULL || end - to < SCALAR_BYTES_MAX) return NULL;
+    if (value == Py_None) return put_big_endian(to, 0xc0, 1);
+    if (kind != Py_None) {
+        if ((PyObject *)Py_TYPE(value) != kind || PyTime_Check(value)) return NULL;
+        if (PyDateTime_Check(value)) return PyDateTime_DATE_GET_TZINFO(value) == Py_None ? put_datetime(to, value) : NULL;
+        PyObject *string = PyObject_Str(value);
+        to = put_string(to, end, string);
+        Py_XDECREF(string);
+        return to;
+    }
+    if (PyLong_CheckExact(value)) {
+        int overflow;
+        const int64_t number = PyLong_AsLongLongAndOverflow(value, &overflow);
+        return overflow ? NULL : put_integer(to, number);
+    }
+    if (PyUnicode_CheckExact(value)) return put_string(to, end, value);
+    if (PyBytes_CheckExact(value)) return put_data(to, end, PyBytes_AS_STRING(value), PyBytes_GET_SIZE(value), 0);
+    if (PyBool_Check(value)) return put_big_endian(to, value == Py_True ? 0xc3 : 0xc2, 1);
+    if (!PyFloat_CheckExact(value)) return NULL;
+    const double number = PyFloat_AS_DOUBLE(value);
+    uint64_t bits;
+    memcpy(&bits, &number, sizeof bits);
+    *to++ = 0xcb;
+    return put_big_endian(to, bits, 8);
+}
+
+PyDoc_STRVAR(pack_rows_doc, "pack_rows(rows, type, fields, kinds)\n--\n\nEncode each row as a MessagePack array, or return None.");
+
+static PyObject *pack_rows(PyObject *module, PyObject *const *args, Py_ssize_t count) {
+    RETURN_NONE_UNLESS(count == 4 && PyList_Check(args[0]) && PyType_Check(args[1]) && PyTuple_Check(args[2]) && PyTuple_Check(args[3]));
+    const Py_ssize_t size = PyList_GET_SIZE(args[0]), width = PyTuple_GET_SIZE(args[2]);
+    RETURN_NONE_UNLESS(width <= FIELDS_MAX && PyTuple_GET_SIZE(args[3]) == width);
+    if (PyDateTimeAPI == NULL) PyDateTime_IMPORT;
+    if (PyDateTimeAPI == NULL) return NULL;
+    const char *names[FIELDS_MAX];
+    Py_ssize_t offsets[FIELDS_MAX];
+    for (Py_ssize_t field = 0; field < width; field++)
+        if ((names[field] = PyUnicode_AsUTF8(PyTuple_GET_ITEM(args[2], field))) == NULL) return NULL;
+    if (!find_slots(args[1], names, offsets, (int)width)) return NULL;
+    unsigned char buffer[ROW_BYTES_MAX];
+    unsigned char *const first = put_big_endian(buffer, width < 16 ? 0x90 | width : 0xdc0000 | width, width < 16 ? 1 : 3);
+    PyObject *packed = PyList_New(size);
+    for (Py_ssize_t index = 0; packed != NULL && index < size; index++) {
+        PyObject *row = Py_NewRef(index < PyList_GET_SIZE(args[0]) ? PyList_GET_ITEM(args[0], index) : Py_None);
+        unsigned char *to = (PyObject *)Py_TYPE(row) == args[1] ? first : NULL;
+        for (Py_ssize_t field = 0; to != NULL && field < width; field++)
+            to = put_field(to, buffer + sizeof buffer, FIELD(row, offsets[field]), PyTuple_GET_ITEM(args[3], field));
+        Py_DECREF(row);
+        if (to == NULL) {
+            PyErr_Clear();
+            Py_DECREF(packed);
+            Py_RETURN_NONE;
+        }
+        PyObject *data = PyBytes_FromStringAndSize((const char *)buffer, to - buffer);
+        PyList_SET_ITEM(packed, index, data);
+        if (data == NULL) Py_CLEAR(packed);
+    }
+    return packed;
+}
+
+/* ---------------------------------------------------------------- the candidates of a join */
 
 typedef struct {
     PyObject *own, *others;
@@ -103,6 +217,7 @@ static PyObject *join_candidates(PyObject *module, PyObject *args) {
 }
 
 PyMethodDef stateful_functions[] = {
+    {"pack_rows", (PyCFunction)(void (*)(void))pack_rows, METH_FASTCALL, pack_rows_doc},
     {"join_candidates", join_candidates, METH_VARARGS, join_candidates_doc},
     {NULL, NULL, 0, NULL},
 };

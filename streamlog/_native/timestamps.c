@@ -65,3 +65,41 @@ PyObject *new_timestamp(int64_t microseconds) {
                                       day_of_year - (153 * from_march + 2) / 5 + 1, seconds / 3600, seconds / 60 % 60,
                                       seconds % 60, (int)(microseconds % 1000000));
 }
+
+/* Returns NULL without an error if the value is not a time from 1970 to 9999. */
+static inline PyObject *milliseconds_of(PyObject *value) {
+    if (PyLong_CheckExact(value)) return timestamp_of_ms(value) < 0 ? NULL : Py_NewRef(value);
+    if (!PyDateTime_CheckExact(value) || PyDateTime_DATE_GET_TZINFO(value) != Py_None || PyDateTime_GET_YEAR(value) < 1970) return NULL;
+    const int seconds = PyDateTime_DATE_GET_HOUR(value) * 3600 + PyDateTime_DATE_GET_MINUTE(value) * 60 + PyDateTime_DATE_GET_SECOND(value);
+    return PyLong_FromLongLong(microseconds_of(PyDateTime_GET_YEAR(value), PyDateTime_GET_MONTH(value), PyDateTime_GET_DAY(value),
+                                               seconds, PyDateTime_DATE_GET_MICROSECOND(value)) / 1000);
+}
+
+PyDoc_STRVAR(epoch_ms_doc,
+             "epoch_ms(column) -> list | None\n\n"
+             "Convert a list of naive datetimes or integers, all from 1970 to 9999, to milliseconds since the epoch.");
+
+static PyObject *epoch_ms(PyObject *module, PyObject *column) {
+    (void)module;
+    RETURN_NONE_UNLESS(PyList_CheckExact(column));
+    if (prepare_timestamps() < 0) return NULL;
+    /* Allocate first, because a garbage collection could change the list. Creating integers does not start one. */
+    const Py_ssize_t count = PyList_GET_SIZE(column);
+    PyObject *results = PyList_New(count), *result = Py_None;
+    if (results == NULL) return NULL;
+    if (count != PyList_GET_SIZE(column)) result = NULL;
+    for (Py_ssize_t row = 0; result != NULL && row < count; row++) {
+        PyObject *value = PyList_GET_ITEM(column, row);
+        result = row && value == PyList_GET_ITEM(column, row - 1) ? Py_NewRef(result) : milliseconds_of(value);
+        PyList_SET_ITEM(results, row, result);
+    }
+    if (result != NULL) return results;
+    Py_DECREF(results);
+    if (PyErr_Occurred()) return NULL;
+    Py_RETURN_NONE;
+}
+
+PyMethodDef timestamp_functions[] = {
+    {"epoch_ms", epoch_ms, METH_O, epoch_ms_doc},
+    {NULL, NULL, 0, NULL},
+};

@@ -80,6 +80,44 @@ static PyObject *is_uniform(PyObject *module, PyObject *column) {
     Py_RETURN_TRUE;
 }
 
+PyDoc_STRVAR(types_in_doc,
+             "types_in(column) -> set | None\n\n"
+             "Return the types of the elements of a list or tuple.");
+
+static PyObject *types_in(PyObject *module, PyObject *column) {
+    (void)module;
+    RETURN_NONE_UNLESS(PyList_CheckExact(column) || PyTuple_CheckExact(column));
+    PyObject *types = PySet_New(NULL);
+    PyTypeObject *last = NULL;
+    /* Hashing a type can run Python code, so check the size for each row and own the reference. */
+    for (Py_ssize_t row = 0; types != NULL && row < PySequence_Fast_GET_SIZE(column); row++) {
+        PyTypeObject *type = Py_TYPE(PySequence_Fast_GET_ITEM(column, row));
+        if (type == last) continue;
+        last = type;
+        Py_INCREF(type);
+        if (PySet_Add(types, (PyObject *)type) < 0) Py_CLEAR(types);
+        Py_DECREF(type);
+    }
+    return types;
+}
+
+PyDoc_STRVAR(split_lines_doc,
+             "split_lines(data) -> list | None\n\n"
+             "Return the lines of a bytes object that end with a newline, without it.");
+
+static PyObject *split_lines(PyObject *module, PyObject *data) {
+    (void)module;
+    RETURN_NONE_UNLESS(PyBytes_CheckExact(data));
+    const char *at = PyBytes_AS_STRING(data), *limit = at + PyBytes_GET_SIZE(data), *end;
+    PyObject *lines = PyList_New(0);
+    for (; lines != NULL && (end = memchr(at, '\n', (size_t)(limit - at))) != NULL; at = end + 1) {
+        PyObject *line = PyBytes_FromStringAndSize(at, end - at);
+        if (line == NULL || PyList_Append(lines, line) < 0) Py_CLEAR(lines);
+        Py_XDECREF(line);
+    }
+    return lines;
+}
+
 /* ---------------------------------------------------------------- operators */
 
 enum { ADD, SUBTRACT, MULTIPLY, LESS, AT_MOST, EQUAL, UNEQUAL, GREATER, AT_LEAST, OPERATOR_COUNT };
@@ -152,5 +190,7 @@ PyMethodDef vector_functions[] = {
     {"is_uniform", is_uniform, METH_O, is_uniform_doc},
     {"masked", (PyCFunction)(void (*)(void))masked, METH_FASTCALL, masked_doc},
     {"operate", (PyCFunction)(void (*)(void))operate, METH_FASTCALL, operate_doc},
+    {"split_lines", split_lines, METH_O, split_lines_doc},
+    {"types_in", types_in, METH_O, types_in_doc},
     {NULL, NULL, 0, NULL},
 };

@@ -8,11 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from streamlog import columns as joining
 from streamlog._native import speedups
 from streamlog.format import batch, batch_sealed
 from streamlog.format.compression import Codec
 from streamlog.streams.rows import batch as rows
-from tests._native.test_speedups import ITEMS, columns, outcome
+from tests._native.test_speedups import ITEMS, TIMES, columns, outcome
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 
@@ -24,6 +25,7 @@ def both(function, *arguments):
     quick = outcome(function, *arguments)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(batch_sealed, "decode_fields", None)
+        patch.setattr(joining, "_joined", None)
         patch.setattr(rows, "_has_none", None)
         return quick, outcome(function, *arguments)
 
@@ -75,6 +77,25 @@ def test_has_none_matches_python(column):
     assert quick is slow
 
 
+@given(st.lists(st.lists(TIMES, min_size=1, max_size=5), min_size=1, max_size=5))
+def test_joining_columns_matches_python(parts):
+    def join():
+        some, offset = [], 0
+        for times in parts:
+            offsets = range(offset, offset + len(times))
+            headers = (tuple if offset % 2 else list)((("h", b"%d" % at),) for at in offsets)
+            some.append(
+                joining.Columns("t", 0, offsets, list(times), [b"%d" % at for at in offsets], None, headers)
+            )
+            offset += len(times)
+        return joining.joined(some)
+
+    quick, slow = both(join)
+    assert quick == slow
+    assert quick.timestamps == [time for times in parts for time in times]
+    assert quick.headers == [(("h", key),) for key in quick.keys]
+
+
 def test_column_operations_do_not_leak_memory():
     """The number of allocated blocks stays about the same over 1,000 further calls."""
     sealed = batch.seal_columnar([b"k" * 40, None], [None, b"v" * 40], timestamps=[5, 600])
@@ -87,6 +108,8 @@ def test_column_operations_do_not_leak_memory():
             speedups.share_out([100, 5000, 5], [[b"k" * 40, 700, 800], [1000, 2000, 3000]], 6000, 100, 50, 0)
             speedups.share_out([100, 5000, 5], [[b"k" * 40, 700]], 6000, 100, 50, 0)
             speedups.share_out([100, 5000, -5], [[b"k" * 40, 700, 800]], 6000, 100, 50, 0)
+            speedups.joined([[b"k" * count, 1000], [], [b"v" * count]])
+            speedups.joined([[b"k" * count, 1000], ()])
 
     calls(100)
     before = sys.getallocatedblocks()

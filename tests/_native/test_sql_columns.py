@@ -192,3 +192,14 @@ def test_extremes_do_not_affect_other_aggregates(aggregates, expected):
         with cluster.producer() as producer:
             producer.send_columns("t", [b'{"g":"a","n":%d}' % ((5 + 7 * row) % 10) for row in range(20)])
         assert [tuple(row) for row in cluster.sql(f"SELECT {aggregates} FROM t GROUP BY g")] == [expected]
+
+
+@pytest.mark.parametrize("data", [b"", b"\n", b"a", b"a\n\nb\0\r\n", b"a\nrest", b"x" * 100 + b"\n"])
+def test_split_lines(data):
+    assert speedups.split_lines(data) == data.split(b"\n")[:-1]
+
+
+@pytest.mark.parametrize("column", [[], [1, 1, True, None, 1, "a", 1.5, None], (b"", bytearray(), b"")])
+def test_types_in(column):
+    assert speedups.types_in(column) == set(map(type, column))
+    assert speedups.types_in(iter(column)) is None

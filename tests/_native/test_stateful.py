@@ -1,17 +1,77 @@
-"""The C extension's loop for joins matches the Python implementation."""
+"""The C extension's loops for joins and stored rows match the Python implementation."""
 
 from __future__ import annotations
 
 import random
+from datetime import date, datetime, time, timezone
+from decimal import Decimal
 
 import pytest
 
 from streamlog._native import speedups
+from streamlog.sql.functions.types import DATE, DECIMAL, TIME, TIMESTAMP, UNKNOWN
+from streamlog.sql.persistent.common.flows import shape_of
+from streamlog.sql.persistent.nested import stored_rows
 from streamlog.streams.steps.joins import candidates
 from streamlog.streams.tasks.deadlines import FOREVER
 from streamlog.streams.tasks.join_buffer import BufferedRecord
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
+INTEGERS = [
+    sign * 2**power + step
+    for sign in (1, -1)
+    for power in (0, 5, 7, 8, 15, 16, 31, 32, 62)
+    for step in (-1, 0, 1)
+]
+SCALARS = [
+    *INTEGERS,
+    *(None, True, False, 0.0, -1.5, float("inf"), "é€😀", b"", b"\xff" * 255, b"\x00" * 256),
+    *("x" * size for size in (0, 31, 32, 255, 256, 1000)),
+]
+
+
+def packed(types, rows):
+    """Return the rows as the C extension and as Python encode them."""
+    shape = shape_of({f"c{number}": type for number, type in enumerate(types)})
+    format, rows = stored_rows.RowFormat(shape), [shape.type(*row) for row in rows]
+    fast = speedups.pack_rows(rows, shape.type, shape.type.__struct_fields__, format._kinds)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(stored_rows, "_pack_rows", None)
+        return fast, format.encode(rows)
+
+
+@pytest.mark.parametrize("width", [0, 1, 15, 16, 40])
+def test_rows_of_scalars(width):
+    rng = random.Random(width)
+    fast, expected = packed([UNKNOWN] * width, [rng.choices(SCALARS, k=width) for _ in range(400)])
+    assert fast == expected
+
+
+def test_rows_of_decimals_and_times():
+    rows = [
+        (Decimal("1.50"), date(1, 2, 3), datetime(987, 10, 20, 23, 59, 1, 20)),
+        (Decimal("-1E+30"), date(2026, 12, 31), datetime(2026, 1, 2)),
+        (None, None, None),
+    ]
+    fast, expected = packed([DECIMAL, DATE, TIMESTAMP], rows)
+    assert fast == expected
+
+
+@pytest.mark.parametrize(
+    ("type", "value"),
+    [
+        *((UNKNOWN, value) for value in (2**63, "\ud800", "x" * 8190, [1], Decimal(1))),
+        (TIMESTAMP, datetime(2026, 1, 1, tzinfo=timezone.utc)),
+        (DATE, datetime(2026, 1, 1)),
+        (DECIMAL, 0),
+        (TIME, time(1)),
+    ],
+)
+def test_other_values_are_left_to_python(type, value):
+    shape = shape_of({"a": type})
+    kinds = stored_rows.RowFormat(shape)._kinds
+    for last in (shape.type(value), None):
+        assert speedups.pack_rows([shape.type(None), last], shape.type, ("f0",), kinds) is None
 
 
 @pytest.mark.parametrize("seed", range(30))

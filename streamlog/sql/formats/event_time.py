@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.errors import InvalidTimestampError
 from streamlog.sql.functions.date_patterns import java_parse
 from streamlog.sql.functions.timestamps import EPOCH, to_ms
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns
 
 _MS = timedelta(milliseconds=1)
+_epoch_ms = getattr(speedups, "epoch_ms", None)
 ReadTimes = Callable[["Columns"], tuple[Column, list[Any]]]
 """Returns the values of the time column, and each record's event time or None."""
 
@@ -37,6 +39,9 @@ class EventTime(msgspec.Struct, frozen=True):
 
 def milliseconds(column: Column, pattern: str | None = None) -> list[Any]:
     """Convert values to milliseconds since the epoch, or to None if they are not times from 1970 to 9999."""
+    found: list[Any] | None = None if _epoch_ms is None or pattern is not None else _epoch_ms(column)
+    if found is not None:
+        return found
     kinds = types_in(column)
     if kinds == {int} and pattern is None and min(column) >= 0 and max(column) <= LAST_MS:
         return list(column)

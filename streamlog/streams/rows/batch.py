@@ -37,6 +37,7 @@ Later: TypeAlias = T | Callable[[], T]
 
 
 _has_none = getattr(speedups, "has_none", None)
+_types_in = getattr(speedups, "types_in", None)
 
 
 class RowBatch:
@@ -206,7 +207,8 @@ def has_none(column: Sequence[object]) -> bool:
 
 def types_in(column: Sequence[object]) -> set[type]:
     """Return the exact types of the elements."""
-    return set(map(type, column))
+    found: set[type] | None = None if _types_in is None else _types_in(column)
+    return set(map(type, column)) if found is None else found
 
 
 def joined(parts: Sequence[RowBatch]) -> RowBatch:

@@ -32,6 +32,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 import msgspec
 
+from streamlog._native import speedups
 from streamlog.client import serde
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import is_fault_of_record
@@ -56,6 +57,7 @@ _encode_json = msgspec.json.Encoder(enc_hook=encode_hook).encode
 _encode_lines = msgspec.json.Encoder(enc_hook=encode_hook).encode_lines
 _encode_key_lines = KEY_ENCODER.encode_lines
 _JSON_KEYS: Final = frozenset({int, float, bool, tuple, list, dict})
+_split_lines = getattr(speedups, "split_lines", None)
 _encode_builtin_lines = msgspec.json.Encoder().encode_lines
 
 
@@ -472,7 +474,7 @@ def json_column(column: list[Value]) -> Bytes:
 
 
 def _lines(data: bytes) -> Bytes:
-    lines: Bytes = data.split(b"\n")[:-1]  # type: ignore[assignment]
+    lines: Bytes = data.split(b"\n")[:-1] if _split_lines is None else _split_lines(data)  # type: ignore[assignment]
     return lines
 
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import astuple
 
+from streamlog._native import speedups
 from streamlog.client.serde import Serde
 from streamlog.sql import syntax
 from streamlog.sql.formats.event_time import milliseconds
@@ -40,6 +41,7 @@ _FROM_STRINGS: Final[Mapping[str, Any]] = {
 _IRREGULAR: Final = b"\x00"
 _time_zone: Final = attrgetter("tzinfo")
 _pack: Final = msgspec.msgpack.Encoder().encode
+_pack_rows = getattr(speedups, "pack_rows", None)
 
 
 class RowFormat(Format):
@@ -52,13 +54,15 @@ class RowFormat(Format):
     def __init__(self, shape: RowSchema) -> None:
         super().__init__("rows", Serde(self._encode_one, self._decode_one))
         kinds = {field: _FROM_STRINGS.get(shape.columns[name].name) for name, field in shape.fields.items()}
-        self._type = shape.type
-        self._kinds = tuple(map(kinds.get, shape.type.__struct_fields__))
+        self._type, self._fields = shape.type, shape.type.__struct_fields__
+        self._kinds = tuple(map(kinds.get, self._fields))
         fields: Any = tuple(Any if kind is None else kind | None for kind in self._kinds)
         self._unpack = msgspec.msgpack.Decoder(tuple[fields]).decode
         self._general = format_of("msgpack", "value", "").exact
 
     def encode(self, column: list[Any]) -> Bytes:
+        if _pack_rows is not None and (packed := _pack_rows(column, self._type, self._fields, self._kinds)):
+            return packed  # type: ignore[no-any-return]
         if has_none(column):
             found = iter(self.encode([row for row in column if row is not None]))
             return [None if row is None else next(found) for row in column]
