@@ -145,4 +145,5 @@ nav:
       - internals/sharing.md
       - internals/simulation.md
       - internals/performance.md
+      - internals/nexmark.md
       - Contributing: repository/CONTRIBUTING.md
