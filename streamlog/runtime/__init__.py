@@ -135,6 +135,8 @@ def current_frames() -> dict[int, FrameType]:
 
 
 _turn_locks: set[weakref.ref[TurnLock]] = set()
+_client_locks: set[weakref.ref[TurnLock]] = set()
+"""The turn locks that are held while waiting for a broker, and that no broker needs."""
 _starting: set[ThreadTask] = set()
 """The tasks that were spawned but are not running yet.
 
@@ -143,13 +145,21 @@ The thread that spawned each one is waiting for it to start, and may be holding 
 forks.in_child(_turn_locks.clear)  # the forking thread holds some of the parent's, and never releases them
 
 
-def holds_lock() -> bool:
+def client_lock(runtime: Runtime) -> TurnLock:
+    """Create a turn lock whose holder may wait for a broker. `interrupts_lock_holder` ignores it."""
+    lock = runtime.turn_lock()
+    if not _turn_locks.isdisjoint(weakref.getweakrefs(lock)):  # A simulation's locks are not tracked.
+        _client_locks.add(weakref.ref(lock, _client_locks.discard))
+    return lock
+
+
+def holds_lock(*, counts_client_locks: bool = True) -> bool:
     """Return whether other threads may be blocked until the current thread continues.
 
     That is the case if it holds a `turn_lock()` of any cluster, or if it is a new thread and its parent is
     still waiting for it to start. The cost is linear in the number of locks, so call this on slow paths only.
     """
-    for reference in _turn_locks.copy():
+    for reference in _turn_locks.copy() if counts_client_locks else _turn_locks - _client_locks:
         lock = reference()
         if lock is not None and lock._is_owned():
             return True
@@ -170,7 +180,7 @@ def interrupts_lock_holder() -> bool:
     Only streamlog's locks count. Unlike `holds_lock`, this ignores a lock that an earlier call failed to
     release because it was interrupted repeatedly.
     """
-    if not holds_lock():
+    if not holds_lock(counts_client_locks=False):
         return False
     frame: FrameType | None = sys._getframe()
     has_left_library = False

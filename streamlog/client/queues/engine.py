@@ -22,7 +22,7 @@ from streamlog.core.share.share_events import ACCEPT, RETURN
 from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
-from streamlog.runtime import call_all
+from streamlog.runtime import call_all, client_lock
 from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class ShareEngine:
         self.fetched_us = self.missed = 0
         self.closed = False
         self._cluster = cluster
-        self._lock = runtime_of(cluster).turn_lock()
+        self._lock = client_lock(runtime_of(cluster))
         self._outcomes: deque[Outcome] = deque()
         self._errors: dict[tuple[str, int, int], Exception] = {}
         self._letters: DeadLetters | None = None

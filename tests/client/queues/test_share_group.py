@@ -10,7 +10,9 @@ import pytest
 
 import streamlog
 from streamlog import errors
+from streamlog.backends.local.opening import open_guest
 from streamlog.client.cluster.internals import backend_of
+from streamlog.cluster.sharing import link
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
@@ -386,3 +388,20 @@ def test_scheduled_jobs_run_if_the_parent_process_had_their_index(cluster, monke
     monkeypatch.setattr(streamlog.Cluster, "state_store", inherited)
     queue(cluster).schedule("jobs", b"1", delay=0)
     assert queue(cluster).run(id, stop_at_end=True).records == 1
+
+
+def test_handler_can_use_a_share_consumer_while_the_owner_is_slow(tmp_path, monkeypatch):
+    """The handler's frame between streamlog's frames must not be taken for a finalizer that holds a lock."""
+    monkeypatch.setattr(link, "WAIT_POLL_MS", 0)  # Every wait now counts as a long one.
+    monkeypatch.setattr(link.Link, "receive_for", lambda *_: None)
+    with streamlog.open(tmp_path, shared=True, sync="off") as owner, open_guest(tmp_path) as guest:
+        owner.create_topic("jobs", partitions=2)
+        send(owner, range(2))
+        taken = []
+
+        def handle(record):
+            with queue(guest).consumer(stop_at_end=True) as consumer:
+                taken.extend(job.value for job in consumer)
+
+        owner.consumer_group("outer", "jobs").run(handle, stop_at_end=True, retries=0)
+    assert sorted(taken) == [0, 1]
