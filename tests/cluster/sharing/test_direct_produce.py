@@ -114,16 +114,19 @@ def test_batch_takes_a_turn_if_the_partition_changes_after_its_check(directory, 
 
 def test_fast_path_wakes_the_consumer_of_a_guest(directory, direct_results, monkeypatch):
     directory.owner().create_topic("t", partitions=2)
-    listening, notified, handle = threading.Event(), threading.Event(), HostWatches.handle
+    listeners, notified, handle = [], threading.Event(), HostWatches.handle
 
     def notice_listen(watches, frame):
         handle(watches, frame)
         if type(frame) is frames.Listen:
-            listening.set()
+            listeners.append(watches)
+
+    def awaits_next_change(watches):
+        """Every guest sends Listen when it connects. The host answers it once, and also for a new watch."""
+        return watches._watches and not watches._partition_watcher.ready and watches._listening.is_on
 
     def wakes_after_direct_write():
-        until(lambda: consumer.poll(0.001) == [] and listening.is_set())
-        listening.clear()
+        until(lambda: consumer.poll(0.001) == [] and any(map(awaits_next_change, listeners)))
         notified.clear()
         offset = producer.send("t", b"new", partition=0).result().offset
         assert notified.wait(SECONDS_MAX)
