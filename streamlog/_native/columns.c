@@ -5,7 +5,7 @@
    again after such an allocation.
 
        decode_fields     Batch.columns for the requested fields
-       has_none, joined  operations on any column
+       joined            concatenates columns
        share_out         assigns rows to windows: streams/rows/windows.py */
 #include "speedups.h"
 
@@ -284,19 +284,7 @@ static PyObject *share_out(PyObject *module, PyObject *const *args, Py_ssize_t n
     Py_RETURN_NONE;
 }
 
-/* ---------------------------------------------------------------- any column: streams/rows/batch.py, columns.py */
-
-PyDoc_STRVAR(has_none_doc,
-             "has_none(column) -> bool | None\n\n"
-             "Return whether a list contains None.");
-
-static PyObject *has_none(PyObject *module, PyObject *column) {
-    (void)module;
-    RETURN_NONE_UNLESS(PyList_CheckExact(column));
-    PyObject *const *at = ((PyListObject *)column)->ob_item, *const *end = at + PyList_GET_SIZE(column);
-    while (at < end && *at != Py_None) at++;
-    return PyBool_FromLong(at < end);
-}
+/* ---------------------------------------------------------------- any column: columns.py */
 
 PyDoc_STRVAR(joined_doc,
              "joined(lists) -> list | None\n\n"
@@ -337,7 +325,6 @@ static PyObject *joined(PyObject *module, PyObject *lists) {
 
 PyMethodDef column_functions[] = {
     {"decode_fields", (PyCFunction)(void (*)(void))decode_fields, METH_FASTCALL, decode_fields_doc},
-    {"has_none", has_none, METH_O, has_none_doc},
     {"joined", joined, METH_O, joined_doc},
     {"share_out", (PyCFunction)(void (*)(void))share_out, METH_FASTCALL, share_out_doc},
     {NULL, NULL, 0, NULL},

@@ -12,8 +12,7 @@ from streamlog import columns as joining
 from streamlog._native import speedups
 from streamlog.format import batch, batch_sealed
 from streamlog.format.compression import Codec
-from streamlog.streams.rows import batch as rows
-from tests._native.test_speedups import ITEMS, TIMES, columns, outcome
+from tests._native.test_speedups import TIMES, columns, outcome
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 
@@ -26,7 +25,6 @@ def both(function, *arguments):
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(batch_sealed, "decode_fields", None)
         patch.setattr(joining, "_joined", None)
-        patch.setattr(rows, "_has_none", None)
         return quick, outcome(function, *arguments)
 
 
@@ -67,14 +65,6 @@ def test_column_decoding_matches_python(given_columns, fields, codec, has_append
     )
     quick, slow = both(requested_columns, corrupted, fields)
     assert quick == slow
-
-
-@given(st.lists(ITEMS | st.just("text") | st.just(0), max_size=20))
-def test_has_none_matches_python(column):
-    quick, slow = both(rows.has_none, column)
-    assert quick is slow is (None in column)
-    quick, slow = both(rows.has_none, tuple(column))
-    assert quick is slow
 
 
 @given(st.lists(st.lists(TIMES, min_size=1, max_size=5), min_size=1, max_size=5))

@@ -36,7 +36,6 @@ T = TypeVar("T")
 Later: TypeAlias = T | Callable[[], T]
 
 
-_has_none = getattr(speedups, "has_none", None)
 _types_in = getattr(speedups, "types_in", None)
 
 
@@ -198,11 +197,12 @@ def running_max(timestamps: Iterable[int], newest_ms: int = -1) -> list[int]:
     return [newest_ms := time if time > newest_ms else newest_ms for time in timestamps]
 
 
-def has_none(column: Sequence[object]) -> bool:
-    """Return whether any element is None."""
-    found = None if _has_none is None else _has_none(column)
-    # Most columns have no false element at all, and `all` confirms that in half the time of `in`.
-    return not all(column) and None in column if found is None else bool(found)
+def has_none(column: Iterable[object]) -> bool:
+    """Return whether any element is None. Unlike `in`, this never calls `==`, which fails for NumPy arrays."""
+    for value in column:  # noqa: SIM110  (`any` with a generator is slower)
+        if value is None:
+            return True
+    return False
 
 
 def types_in(column: Sequence[object]) -> set[type]:

@@ -24,6 +24,7 @@ from operator import not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.serde import INT64
+from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.formats import Bytes, Format, format_of
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.disk import DiskEntries, DiskFile
@@ -111,7 +112,7 @@ class Entries:
         pending, committed = self.pending, self.committed
         if not pending:
             return
-        if not _all_true(pending.values()):
+        if has_none(pending.values()):
             for key in [key for key, value in pending.items() if value is None]:
                 del pending[key]
                 committed.pop(key, None)
@@ -139,7 +140,7 @@ class Entries:
         current = dict(self.committed.items())
         current.update(self.pending)
         keys, values = list(current), list(current.values())
-        if _all_true(values):
+        if not has_none(values):
             return keys, values
         chosen = [value is not None for value in values]
         return list(compress(keys, chosen)), list(compress(values, chosen))
@@ -152,14 +153,6 @@ class Entries:
             if value is not None:
                 yield key, value
         yield from ((key, value) for key, value in pending.items() if value is not None)
-
-
-def _all_true(values: Iterable[Value]) -> bool:
-    """Return True only if no value is None. This is faster than comparing each value."""
-    try:
-        return all(values)
-    except ValueError:  # a NumPy array has no truth value
-        return False
 
 
 class _EntriesOnDisk(Entries):
