@@ -18,6 +18,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from concurrent.futures import FIRST_COMPLETED, Future, wait
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from confluent_kafka import KafkaError, KafkaException
@@ -32,6 +33,7 @@ if TYPE_CHECKING:
 NEW_CLIENT_MS_MIN: Final = 500
 NEW_CLIENT_MS_MAX: Final = 3_000
 """Bounds on the delay before retrying with a new client, which is a quarter of the time waited so far."""
+REFRESH_SECONDS: Final = 0.5
 RETRY_BACKOFF_MS: Final = 20
 WATCH_MS: Final = 100
 TRANSIENT: Final = frozenset(
@@ -68,8 +70,12 @@ class Admin:
         """The client that received the last response, or a new one."""
         client = self._client
         if client is None:
-            client = self._client = self._connection.create_client(AdminClient, {})
+            client = self._client = self._new_client()
         return client
+
+    def _new_client(self) -> AdminClient:
+        # Whatever the connection's options say, refreshing a topic's metadata must not create the topic.
+        return self._connection.create_client(AdminClient, {}, {"allow.auto.create.topics": False})
 
     def ask(self, request: Callable[[AdminClient], Future[Any]], context: str, **facts: Any) -> Any:
         """Send a request that is safe to repeat and return its result.
@@ -150,7 +156,7 @@ class Admin:
                 raise connection.translated(KafkaError(KafkaError._TIMED_OUT), context, **facts)
             if now_ms >= new_client_ms:
                 connection.check_usable()
-                attempts.append(_Attempt(connection.create_client(AdminClient, {}), request))
+                attempts.append(_Attempt(self._new_client(), request))
                 interval_ms = min(max((now_ms - began_ms) // 4, NEW_CLIENT_MS_MIN), NEW_CLIENT_MS_MAX)
                 new_client_ms = clock.monotonic_ms() + interval_ms
 
@@ -161,13 +167,23 @@ class Admin:
 
         The options of `topic` are requested first, to find a client whose controller responds. Unlike a
         metadata request, that does not make librdkafka choose another controller.
+
+        librdkafka's own metadata requests can still select a dead one before the request is sent. The metadata
+        is therefore refreshed while there is no response. That redirects an unsent request, and repeats nothing.
         """
         seconds = self._connection.request_seconds
         probe = [ConfigResource(ConfigResource.Type.TOPIC, topic)]
         self.ask_all(lambda client: client.describe_configs(probe, request_timeout=seconds), context, **facts)
-        client = self.client
+        client, clock = self.client, self._connection.runtime.clock
         try:
-            return self._connection.result(request(client), context, **facts)
+            future = request(client)
+            deadline_ms = clock.monotonic_ms() + self._connection.request_ms
+            while not wait([future], REFRESH_SECONDS).done:
+                if clock.monotonic_ms() >= deadline_ms:
+                    raise self._connection.translated(KafkaError(KafkaError._TIMED_OUT), context, **facts)
+                with suppress(KafkaException):  # The request's own result reports any failure.
+                    client.list_topics(topic, timeout=REFRESH_SECONDS)
+            return self._connection.result(future, context, **facts)
         except StreamlogTimeoutError:
             self._client = None
             raise

@@ -82,6 +82,27 @@ def test_change_succeeds_when_the_controller_is_dead(dead_controller, connected,
     assert CHANGES[call](connected)
 
 
+@pytest.mark.parametrize("call", CHANGES)
+def test_change_succeeds_when_a_dead_controller_is_named_after_the_probe(
+    dead_controller, cluster, monkeypatch, call
+):
+    """librdkafka also refreshes its metadata by itself, for example when it loses a connection."""
+    ask_all = Admin.ask_all
+
+    def refresh_afterwards(admin, *arguments, **facts):
+        futures = ask_all(admin, *arguments, **facts)
+        if admin is backend_of(connected).changes:
+            dead_controller()
+            assert admin.client.list_topics(timeout=30).controller_id == 77
+        return futures
+
+    # With automatic creation, a careless refresh would create the topic before `create_topic` does.
+    url = f"kafka://{cluster.listen(auto_create_topics=True).bootstrap_servers}"
+    with streamlog.connect(url, allow_auto_create_topics=True) as connected:
+        monkeypatch.setattr(Admin, "ask_all", refresh_afterwards)
+        assert CHANGES[call](connected)
+
+
 def test_concurrent_lookup_does_not_redirect_a_change(dead_controller, connected, monkeypatch):
     ask_all = Admin.ask_all
 
