@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import History
 from streamlog.broker.turns.watching import Watcher
+from streamlog.client.listings import describe_listed
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import BenchmarkError, OffsetOutOfRangeError
 from streamlog.errors.wording import plural
@@ -29,6 +30,17 @@ _PAIRING: Final = (
     "with output, the command must write exactly one record for each input, with the same key; otherwise omit "
     "output to measure up to its commits"
 )
+
+
+def high_watermarks(cluster: Cluster) -> dict[TopicPartition, int]:
+    """Return the high watermark of every partition of every topic."""
+
+    def of_topic(name: str) -> dict[TopicPartition, int]:
+        return {partition.topic_partition: partition.high_watermark for partition in cluster.topic(name)}
+
+    return {
+        tp: end for ends in describe_listed(cluster, cluster.topics, of_topic) for tp, end in ends.items()
+    }
 
 
 class CommitObserver:
@@ -63,8 +75,7 @@ class CommitObserver:
 
     def exempt_existing_records(self) -> None:
         """Require no commit of the records that precede the load, because a lookup table is read without any."""
-        partitions = [partition for name in self._cluster.topics for partition in self._cluster.topic(name)]
-        self._preloaded = {partition.topic_partition: partition.high_watermark for partition in partitions}
+        self._preloaded = high_watermarks(self._cluster)
 
     def observe(self) -> None:
         """Wait briefly for a commit. Read the end offsets last, so that they cover all committed work."""

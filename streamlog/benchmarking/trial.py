@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from streamlog.backends.local.opening import open_cluster
 from streamlog.benchmarking.driver import Driver, Load
 from streamlog.benchmarking.figures import Trial, backlog_figures, rate_figures
-from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver
+from streamlog.benchmarking.observers import POLL_MS, CommitObserver, OutputObserver, high_watermarks
 from streamlog.benchmarking.omissions import omission_notes
 from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
@@ -204,5 +204,4 @@ class Trials:
                 yield "the command wrote records after its last commit, so it is slower than the figures show"
 
     def _written(self) -> int:
-        cluster = self._cluster
-        return sum(partition.high_watermark for name in cluster.topics for partition in cluster.topic(name))
+        return sum(high_watermarks(self._cluster).values())

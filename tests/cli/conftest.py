@@ -30,6 +30,7 @@ class Result(NamedTuple):
 
     @property
     def json(self) -> Any:
+        assert self.out, self  # shows the exit code and stderr
         return json.loads(self.out)
 
     @property

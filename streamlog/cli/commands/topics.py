@@ -25,6 +25,7 @@ from streamlog.cli.terminal import Terminal, print_error, show, size
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import admin_of, backend_of
 from streamlog.client.cluster.topic import Partition, Topic, record_counts
+from streamlog.client.listings import describe_listed
 from streamlog.errors import TopicAuthorizationError
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
@@ -151,7 +152,9 @@ def run_create(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def run_list(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
-        found = [_summary(cluster, cluster.topic(name), arguments) for name in cluster.topics]
+        found = describe_listed(
+            cluster, cluster.topics, lambda name: _summary(cluster, cluster.topic(name), arguments)
+        )
     if found and is_url(arguments.dir):
         terminal.note(ESTIMATES)
     if terminal.json:
@@ -199,9 +202,15 @@ def _summary(cluster: Any, topic: Topic, arguments: argparse.Namespace) -> dict[
 
 def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
-        topics = [topic_of(cluster, name, arguments.dir) for name in arguments.topics or cluster.topics]
-        with backend_of(cluster).together():
-            found = [_description(topic, arguments) for topic in topics]
+
+        def describe(topic: Topic) -> dict[str, Any]:
+            with backend_of(cluster).together():
+                return _description(topic, arguments)
+
+        if arguments.topics:
+            found = [describe(topic_of(cluster, name, arguments.dir)) for name in arguments.topics]
+        else:
+            found = describe_listed(cluster, cluster.topics, lambda name: describe(cluster.topic(name)))
     if found and is_url(arguments.dir):
         terminal.note(ESTIMATES)
     if terminal.json:

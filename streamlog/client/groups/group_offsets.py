@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, settled_view_of, view_of
 from streamlog.client.consuming.offsets import OffsetLookup, checked_partitions
+from streamlog.client.listings import describe_listed
 from streamlog.core.group import group_events as events
 from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import ConfigError
@@ -40,17 +41,23 @@ class GroupOffsets:
         covers all partitions of `topics`, and of any other topic that has a committed offset.
         """
         committed = self.committed()
-        lags: Offsets = {}
+        by_topic: dict[str, list[TopicPartition]] = {}
         for tp in self._partitions(topics, committed):
-            partition = self._backend.partition(*tp)
-            view = settled_view_of(partition)
-            end = end_for(view, self._isolation_level)
-            start = committed.get(tp)
-            if start is None:
-                start = self._lookup.reset_offset(partition)
-                start = end if start is None else start
-            lags[tp] = partition_lag(start, view.log_start_offset, end).lag
-        return lags
+            by_topic.setdefault(tp.topic, []).append(tp)
+
+        def lags_of(name: str) -> Offsets:
+            return {tp: self._lag(tp, committed.get(tp)) for tp in by_topic[name]}
+
+        found = describe_listed(self._backend, by_topic, lags_of)
+        return {tp: lag for lags in found for tp, lag in lags.items()}
+
+    def _lag(self, tp: TopicPartition, start: int | None) -> int:
+        partition = self._backend.partition(*tp)
+        view = settled_view_of(partition)
+        end = end_for(view, self._isolation_level)
+        if start is None:
+            start = self._lookup.reset_offset(partition)
+        return partition_lag(end if start is None else start, view.log_start_offset, end).lag
 
     def _partitions(self, topics: Iterable[str], committed: Offsets) -> list[TopicPartition]:
         images = self._backend.topics

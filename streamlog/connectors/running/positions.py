@@ -24,6 +24,7 @@ import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.listings import describe_listed
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import WARNING, Logger
@@ -58,7 +59,7 @@ def stored_positions(cluster: Cluster) -> dict[tuple[str, str], dict[str, Any]]:
     """Return all stored positions by source name and topic name, without modifying the cluster."""
     if TOPIC not in cluster.topics:
         return {}
-    topics = {cluster.topic(name).topic_id: name for name in cluster.topics}
+    topics = dict(describe_listed(cluster, cluster.topics, lambda name: (cluster.topic(name).topic_id, name)))
     return {
         (name, topics[topic_id]): _decoded(fields)
         for (name, topic_id), fields in _folded(cluster).items()

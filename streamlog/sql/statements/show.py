@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.listings import describe_listed
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.conversions import makes_nulls
@@ -55,16 +56,19 @@ def show(context: Context, text: str, part: ScriptStatement, parameters: Paramet
 def _topics(context: Context, topics: Sequence[str], is_extended: bool) -> Rows:
     cluster = context.cluster
     if not is_extended:
-        return Rows(["topic", "partitions"], [(name, len(cluster.topic(name))) for name in topics])
+        counts = describe_listed(cluster, topics, lambda name: (name, len(cluster.topic(name))))
+        return Rows(["topic", "partitions"], counts)
     readers: dict[str, list[str]] = {name: [] for name in topics}
     for group_id in cluster.groups:
         for member in cluster.consumer_group(group_id).members():
             for name in readers.keys() & {tp.topic for tp in member.assignment}:
                 readers[name].append(group_id)
-    rows = [
-        (name, len(cluster.topic(name)), cluster.topic(name).replication_factor, len(ids), len(set(ids)))
-        for name, ids in readers.items()
-    ]
+
+    def row_of(name: str) -> tuple[str, int, int, int, int]:
+        topic, ids = cluster.topic(name), readers[name]
+        return name, len(topic), topic.replication_factor, len(ids), len(set(ids))
+
+    rows = describe_listed(cluster, topics, row_of)
     return Rows(["topic", "partitions", "replicas", "consumers", "consumer_groups"], rows)
 
 
