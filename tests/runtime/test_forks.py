@@ -7,7 +7,7 @@ import sys
 import pytest
 
 PROGRAM = """
-import ctypes, gc, os, signal, sys, time, warnings
+import contextlib, ctypes, gc, glob, os, pathlib, signal, sys, time, traceback, warnings
 if sys.argv[2] == "pid":
     import mmap
     mmap.mmap = type("Page", (mmap.mmap,), {"madvise": lambda *_: os.close(-1)})  # as on other systems
@@ -67,18 +67,46 @@ def wait_until_idle():
         names = [frame.f_code.co_name for frame in current_frames().values()]
         quiet = quiet + 1 if len(names) - names.count("wait") == 1 else 0
 
+def other_threads():
+    # The state and the number of context switches of each. Only Linux reports them.
+    lines = []
+    for path in sorted(set(glob.glob("/proc/self/task/*/status")) - {f"/proc/self/task/{os.getpid()}/status"}):
+        with contextlib.suppress(OSError):  # the thread has ended
+            lines += pathlib.Path(path).read_text().splitlines()
+    return [line for line in lines if line.startswith("State:") or "ctxt_switches" in line]
+
+def fork_while_idle(fork):
+    # After a fork in C, CPython itself can hang if another thread was waiting for the GIL. A timer can wake one
+    # at any moment, so the child starts only once the parent has seen that no thread ran.
+    while True:
+        may_start, start = os.pipe()
+        wait_until_idle()
+        before = other_threads()
+        if (pid := fork()) == 0:
+            os.close(start)
+            if not os.read(may_start, 1):
+                os._exit(1)
+            return 0
+        was_idle = fork is os.fork or (other_threads() == before and "running" not in str(before))
+        os.write(start, b"x") if was_idle else (os.kill(pid, signal.SIGKILL), os.waitpid(pid, 0))
+        os.close(may_start), os.close(start)
+        if was_idle:
+            return pid
+
 def in_child(fork, call):
     heard, told = os.pipe()
-    wait_until_idle()
-    if (pid := fork()) == 0:
+    if (pid := fork_while_idle(fork)) == 0:
         try:
             signal.alarm(60)
             os.write(told, f"{outcome_of(call)}, then {outcome_of(lambda: cluster.topics)}".encode())
             gc.collect()
-        finally:
-            os._exit(0)
+        except BaseException:
+            traceback.print_exc()
+            os._exit(1)
+        os._exit(0)
     os.close(told)
-    os.waitpid(pid, 0)
+    status = os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    assert status == 0, (call, status)
     return os.read(heard, 100).decode()
 
 acknowledged = 0
