@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any
+from unittest import mock
 
 from streamlog import runtime
 from streamlog.broker.turns import turn
@@ -99,8 +100,17 @@ async def cancelled_at(work: Coroutine[Any, Any, object], *awaits: int) -> bool:
             except BaseException as error:
                 step = partial(work.throw, error)
 
+    loop = asyncio.get_running_loop()
+    run_in_executor = loop.run_in_executor
+
+    def suspending(*arguments: Any) -> asyncio.Future[Any]:
+        # On Python 3.14, the future is already done if the thread was quick, and awaiting it does not suspend.
+        future = run_in_executor(*arguments)
+        return asyncio.ensure_future(asyncio.wait_for(future, None)) if future.done() else future
+
     try:
-        await drive()
+        with mock.patch.object(loop, "run_in_executor", suspending):
+            await drive()
     except asyncio.CancelledError:
         return True
     return False
