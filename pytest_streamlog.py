@@ -26,6 +26,7 @@ MARKER = (
     "leaks=False allows the test to leave consumers and clusters open and threads running"
 )
 BENCHMARK = "pipeline benchmark"
+WARNINGS = "streamlog warnings"
 HAS_FAILED = pytest.StashKey[bool]()
 
 
@@ -42,6 +43,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         metavar="HOST:PORT",
         help="also run each test that uses `streamlog_cluster` on this Kafka cluster, and list the tests whose "
         "outcomes differ; the cluster must be empty, and all its topics and groups are deleted after each test",
+    )
+    group.addoption(
+        "--streamlog-strict",
+        action="store_true",
+        help="fail each test that causes one of streamlog's named warnings",
     )
 
 
@@ -258,8 +264,9 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[Any]) -> No
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """Add the cluster's state and the seed to the report of a failed test."""
+    """Add the named warnings to a report, and the cluster's state and the seed if the test has failed."""
     report = yield
+    _add_warnings(report, item.config.option.streamlog_strict)
     cluster = getattr(item, "funcargs", {}).get("streamlog_cluster")
     if cluster is not None and report.when == "call" and report.failed:
         from streamlog.testing.fixtures import describe_state
@@ -268,6 +275,31 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
         seed = f"--streamlog-seed={item.config.option.streamlog_seed}"
         report.sections.append(("streamlog", f"{describe_state(cluster)}\n{seed}"))
     return report
+
+
+def _add_warnings(report: pytest.TestReport, is_strict: bool) -> None:
+    """Attach the warnings of one phase of a test to its report. Each test can cause the same warning again."""
+    pitfalls = sys.modules.get("streamlog.pitfalls")
+    text = "\n".join(pitfalls.take()) if pitfalls else ""
+    if not text:
+        return
+    if is_strict and report.passed:
+        report.outcome = "failed"
+        report.longrepr = f"--streamlog-strict fails a test that causes a warning:\n{text}"
+    report.sections.append((WARNINGS, text))
+
+
+def _show_warnings(terminalreporter: Any) -> None:
+    """List each named warning with the tests that caused it."""
+    tests: dict[str, dict[str, None]] = {}
+    for reports in terminalreporter.stats.values():
+        for report in reports:
+            for warning in dict(getattr(report, "sections", ())).get(WARNINGS, "").splitlines():
+                tests.setdefault(warning, {})[report.nodeid] = None
+    if tests and not terminalreporter.config.option.disable_warnings:
+        terminalreporter.section(WARNINGS, yellow=True)
+        for warning, nodeids in tests.items():
+            terminalreporter.write_line("\n".join([*nodeids, f"  {warning}"]))
 
 
 def pytest_assertrepr_compare(op: str, left: Any, right: Any) -> list[str] | None:
@@ -280,7 +312,8 @@ def pytest_assertrepr_compare(op: str, left: Any, right: Any) -> list[str] | Non
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
-    """Show the pipeline benchmarks and, with `--streamlog-real`, the tests whose outcome differed on Kafka."""
+    """Show named warnings, pipeline benchmarks and the tests whose outcome differed with `--streamlog-real`."""
+    _show_warnings(terminalreporter)
     for report in terminalreporter.stats.get("passed", []):
         for title, text in report.sections:
             if BENCHMARK in title:

@@ -205,13 +205,14 @@ def with_joined_names(words: Sequence[str]) -> list[str]:
     return [*words[:first], name, *words[first + 1 : second], *words[second + 1 :]]
 
 
-_SHARED: Final = ("--dir", "-d", "--json", "--quiet", "-q", "--debug")
+_SHARED_WITH_VALUE: Final = ("--dir", "-d", "--ignore-warnings")
+_SHARED: Final = (*_SHARED_WITH_VALUE, "--json", "--quiet", "-q", "--debug")
 
 
 def _next_word(words: Sequence[str], start: int) -> int:
-    """Return the index of the next word that is neither an option nor the value of `--dir`."""
+    """Return the index of the next word that is neither an option nor the value of a shared one."""
     for at in range(start, len(words)):
-        if not words[at].startswith("-") and (at == 0 or words[at - 1] not in ("--dir", "-d")):
+        if not words[at].startswith("-") and (at == 0 or words[at - 1] not in _SHARED_WITH_VALUE):
             return at
     return len(words)
 
@@ -279,6 +280,15 @@ def _add_shared(parser: Parser, *, first: bool) -> None:
     )
     shared.add_argument(
         "--debug", action="store_true", default=default(False), help="show tracebacks for errors"
+    )
+    shared.add_argument(
+        "--ignore-warnings",
+        metavar="NAMES",
+        action="extend",
+        type=lambda names: names.replace(",", " ").split(),
+        dest="ignored_before_command" if first else "ignored_after_command",
+        default=[],
+        help="do not print the warnings with these names, which are separated by commas",
     )
 
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import sys
 import warnings
+from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from streamlog import pitfalls
 from streamlog.cli import failures
 from streamlog.cli.arguments import build_parser, with_joined_names
 from streamlog.cli.interrupts import command_signals
@@ -32,7 +34,7 @@ def run(argv: Sequence[str] | None) -> int:
             getattr(arguments, "family", parser).print_help(sys.stderr)
             return failures.USAGE
         terminal = Terminal(json=arguments.json, quiet=arguments.quiet)
-        with command_signals(), _readable_warnings(), _readable_log_records():
+        with command_signals(), _readable_warnings(), _readable_log_records(), _named_warnings(arguments):
             code: int = arguments.run(arguments, terminal)
             terminal.flush()
         return code
@@ -69,6 +71,19 @@ def _report_signal(how: str, code: int) -> int:
     print_error(f"streamlog: {how}")
     _silence_stdout_if_broken()
     return code
+
+
+@contextmanager
+def _named_warnings(arguments: Namespace) -> Iterator[None]:
+    """Apply `--ignore-warnings`, and print the totals of the other warnings when the command ends."""
+    names = [*arguments.ignored_before_command, *arguments.ignored_after_command]
+    command = object()
+    pitfalls.ignore(command, pitfalls.checked_names(names, "--ignore-warnings"))
+    try:
+        yield
+    finally:
+        pitfalls.log_totals()
+        pitfalls.stop_ignoring(command)
 
 
 @contextmanager

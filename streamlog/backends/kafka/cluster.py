@@ -6,9 +6,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
 from streamlog.backends.kafka.cluster_admin import KafkaAdmin
 from streamlog.backends.kafka.connection import SCHEME, Connection
 from streamlog.backends.kafka.options import (
@@ -83,6 +84,7 @@ def connect_kafka(
     timeout: float | None = None,
     request_timeout_ms: int = REQUEST_MS,
     config: Mapping[str, Any] | None = None,
+    ignore_warnings: Collection[str] = (),
     **options: Any,
 ) -> KafkaCluster:
     """Connect to an Apache Kafka cluster.
@@ -93,6 +95,7 @@ def connect_kafka(
         request_timeout_ms: The timeout of each later request by the cluster, its topics and its groups.
         config: librdkafka connection options, such as `{"security.protocol": "SASL_SSL"}`. They apply to
             every producer and consumer of the cluster.
+        ignore_warnings: The names of warnings that this process does not log while the cluster is open.
         **options: The same options as keyword arguments, such as `security_protocol="SASL_SSL"`.
 
     Returns:
@@ -118,4 +121,7 @@ def connect_kafka(
     parsed = connection_options(options, config)
     request_ms = ConsumerConfig.from_options({"request_timeout_ms": request_timeout_ms}).request_timeout_ms
     timeout_ms = milliseconds("connect", timeout, CONNECT_MS)
-    return KafkaCluster(Connection(servers, parsed, timeout_ms, max(1, request_ms)))
+    ignored = pitfalls.checked_names(ignore_warnings)
+    cluster = KafkaCluster(Connection(servers, parsed, timeout_ms, max(1, request_ms)))
+    pitfalls.ignore(cluster, ignored)
+    return cluster

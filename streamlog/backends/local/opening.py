@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+from streamlog import pitfalls
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
 from streamlog.client.cluster.cluster import Cluster
@@ -37,6 +38,7 @@ def open(
     shared: bool | Literal["guest"] = False,
     config: Mapping[str, Any] | None = None,
     runtime: Runtime | None = None,
+    ignore_warnings: Collection[str] = (),
     **options: Any,
 ) -> Cluster | ReaderCluster:
     """Open the cluster in a directory, creating it if it does not exist.
@@ -58,6 +60,7 @@ def open(
             brokers only while no other program has the directory open. `":memory:"` and `mode="r"` ignore it.
         config: Cluster options under Kafka's names, such as `{"num.partitions": 4}`.
         runtime: A `streamlog.testing.Simulation`, to run in virtual time. Defaults to real time and threads.
+        ignore_warnings: The names of warnings that this process does not log while the cluster is open.
         **options: Cluster options as keywords, such as `auto_create_topics=True`. See `ClusterConfig`.
 
     Returns:
@@ -83,15 +86,28 @@ def open(
     _check_runtime(runtime)
     parsed = ClusterConfig.from_options(options, config)
     text = _checked_path(path)
+    ignored = pitfalls.checked_names(ignore_warnings)
     forks.notice()
+    cluster: Cluster
     if mode == "r":
         from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
 
-        return open_reader(text, parsed, runtime)
-    if (shared or _sharing_by_default) and not text.startswith(MEMORY):
+        cluster = open_reader(text, parsed, runtime)
+    elif (shared or _sharing_by_default) and not text.startswith(MEMORY):
         if parsed.replica_lag_max_messages is not None:
-            _warn_of_lag_in_messages(parsed.replica_lag_max_messages)
-        return _open_shared(text, "job" if shared == "guest" else "program", brokers, sync, parsed, runtime)
+            _warn_of_lag_in_messages(parsed.replica_lag_max_messages, stacklevel=3)
+        role = "job" if shared == "guest" else "program"
+        cluster = _open_shared(text, role, brokers, sync, parsed, runtime)
+    else:
+        cluster = _open_exclusive(text, brokers, sync, parsed, runtime)
+    pitfalls.ignore(cluster, ignored)
+    return cluster
+
+
+def _open_exclusive(
+    text: str, brokers: int | None, sync: str, parsed: ClusterConfig, runtime: Runtime | None
+) -> Cluster:
+    """Open a directory for this process alone, or return another handle if this process has it open."""
     requested = {"brokers": brokers, "sync": sync, "config": parsed, "runtime": runtime}
     with registry.lock:
         key = identity(text)
@@ -108,7 +124,7 @@ def open(
             # LMDB allows one environment per file in a process, so the reader must share the writer's.
             reader.backend.release()
         if parsed.replica_lag_max_messages is not None:
-            _warn_of_lag_in_messages(parsed.replica_lag_max_messages)
+            _warn_of_lag_in_messages(parsed.replica_lag_max_messages, stacklevel=4)
         directory = _directory(text, parsed)
         close_all_at_exit()
         try:
@@ -207,7 +223,7 @@ def _open_shared(
     from streamlog.cluster.sharing.terms import adopting_terms, terms_of
 
     if text.startswith("~") and not os.path.exists(text):
-        _warn_of_tilde(text)
+        _warn_of_tilde(text, stacklevel=4)
     if given is None:
         terms = terms_of(sync or "full", config, brokers)
     else:
@@ -282,25 +298,25 @@ def _check_runtime(runtime: object) -> None:
         )
 
 
-def _warn_of_lag_in_messages(messages: int) -> None:
+def _warn_of_lag_in_messages(messages: int, stacklevel: int) -> None:
     """Warn about `replica_lag_max_messages`, which KIP-16 removed because bursts shrank a healthy ISR."""
     import warnings
 
     warnings.warn(
         f"replica_lag_max_messages={messages} is a Kafka 0.8 option that was removed in 0.9, because a larger burst of "
         "records removes healthy followers from the in-sync replicas; omit it and rely on replica_lag_time_max_ms",
-        stacklevel=3,
+        stacklevel=stacklevel,
     )
 
 
-def _warn_of_tilde(text: str) -> None:
+def _warn_of_tilde(text: str, stacklevel: int) -> None:
     """Warn that "~" is not expanded. Unlike the built-in `open`, streamlog would create that directory."""
     import warnings
 
     warnings.warn(
         f"{text!r} creates a directory named {text.split('/')[0]!r} in the current directory, because Python does not "
         f"expand '~' to your home directory; did you mean os.path.expanduser({text!r})?",
-        stacklevel=4,
+        stacklevel=stacklevel,
     )
 
 
@@ -308,7 +324,7 @@ def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
     if text.startswith(MEMORY):
         return memory_directory(text[len(MEMORY) :])
     if text.startswith("~") and not os.path.exists(text):
-        _warn_of_tilde(text)
+        _warn_of_tilde(text, stacklevel=5)
     from streamlog.version import VERSION
 
     return ClusterDirectory.open(

@@ -16,6 +16,7 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
+from streamlog import pitfalls
 from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.cluster import Cluster
@@ -189,6 +190,7 @@ class ReaderCluster(Cluster):
             with registry.lock:
                 self._reader.close()
                 registry.release_reader(self._reader.shared)
+            pitfalls.cluster_closed(self)
 
     def _check_open(self) -> None:
         if self._closed:

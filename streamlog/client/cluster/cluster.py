@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import HasConnectors
@@ -689,6 +690,7 @@ class Cluster(
             call_all([*ends, self._producers.raise_failure, self._release_handle])
         finally:
             self._closed = self not in self._opened.handles  # if not released, `close` can be retried
+            pitfalls.cluster_closed(self)
 
     def _release_handle(self) -> None:
         opened = self._opened

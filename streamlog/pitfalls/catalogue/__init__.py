@@ -1,0 +1,34 @@
+"""The catalogue of named warnings, with one module per area. The manual's page *Pitfalls* is generated from it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from streamlog.pitfalls.catalogue import (
+    connectors,
+    consumers,
+    databases,
+    producers,
+    retention,
+    schemas,
+    sql,
+    streams,
+    topics,
+    workers,
+)
+
+AREAS: Final = {
+    "Topics and clusters": topics.PITFALLS,
+    "Retention and mirroring": retention.PITFALLS,
+    "Producers": producers.PITFALLS,
+    "Consumers": consumers.PITFALLS,
+    "Workers": workers.PITFALLS,
+    "Stream processing": streams.PITFALLS,
+    "SQL": sql.PITFALLS,
+    "Schemas": schemas.PITFALLS,
+    "Connectors": connectors.PITFALLS,
+    "Databases": databases.PITFALLS,
+}
+"""The declarations under the manual's headings."""
+
+PITFALLS: Final = {pitfall.name: pitfall for pitfalls in AREAS.values() for pitfall in pitfalls}
