@@ -13,6 +13,7 @@ from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import is_main_thread
+from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Program
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.error_policy import check_on_error
@@ -61,6 +62,8 @@ class Streams(SuggestsNames):
             print(app.store("words").get("log", 0))
         ```
     """
+
+    _hooks = Hooks()
 
     def __init__(
         self,
@@ -129,6 +132,7 @@ class Streams(SuggestsNames):
         self.program = Program(
             name,
             _opened(cluster),
+            self._hooks,
             exactly_once=exactly_once,
             on_error=on_error,
             dead_letters=dead_letters,
@@ -539,6 +543,14 @@ class Streams(SuggestsNames):
 
     async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         await self._blocks.pop().exit_async(exception)
+
+
+class HookedStreams(Streams):
+    """An application that SQL builds. Without `hooks`, it behaves like any other."""
+
+    def __init__(self, cluster: Cluster, name: str, hooks: Hooks | None, exactly_once: bool) -> None:
+        self._hooks = hooks or Hooks()
+        super().__init__(cluster, name, exactly_once=exactly_once)
 
 
 def _check_store(store: object) -> None:

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.columns import Columns
+    from streamlog.streams.hooks import Hooks
     from streamlog.streams.rows.error_policy import Faults
     from streamlog.streams.rows.schema_formats import SchemaFormat
     from streamlog.streams.rows.windows import Windows
@@ -71,6 +72,7 @@ class Program:
         self,
         name: str,
         cluster: Cluster | None,
+        hooks: Hooks,
         *,
         exactly_once: bool,
         on_error: OnError,
@@ -83,7 +85,7 @@ class Program:
         idle_timeout_ms: int | None,
         input_delay_ms: int,
     ) -> None:
-        self.name, self._cluster = name, cluster
+        self.name, self._cluster, self.hooks = name, cluster, hooks
         self.kind = "application"
         """The kind of node that represents the program in `Cluster.flow`."""
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
