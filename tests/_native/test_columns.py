@@ -12,7 +12,7 @@ from streamlog import columns as joining
 from streamlog._native import speedups
 from streamlog.format import batch, batch_sealed
 from streamlog.format.compression import Codec
-from tests._native.test_speedups import TIMES, columns, outcome
+from tests._native.samples import TIMES, columns, outcome
 
 pytestmark = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 

@@ -32,29 +32,15 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.runtime.clock import monotonic_seconds
+from tests.aio.consuming import filled, polled
 from tests.aio.loops import in_loop, until, watched
 from tests.remote_member import COOPERATIVE, RemoteMember
 
 TP = TopicPartition("orders", 0)
 
 
-async def filled(cluster: streamlog.aio.Cluster, count: int, partitions: int = 1) -> streamlog.aio.Topic:
-    topic = await cluster.create_topic("orders", partitions=partitions)
-    async with cluster.producer() as producer:
-        await producer.send_many("orders", [(b"%d" % number, b"%d" % number) for number in range(count)])
-    return topic
-
-
 def values(records: list[Any]) -> list[int]:
     return [int(record.value) for record in records]
-
-
-async def polled(consumer: streamlog.aio.Consumer, count: int) -> list[Record]:
-    """Poll until at least `count` records have arrived; partitions may respond one at a time."""
-    records: list[Record] = []
-    while len(records) < count:
-        records += await consumer.poll(25)
-    return records
 
 
 @in_loop

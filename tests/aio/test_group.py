@@ -15,8 +15,8 @@ from streamlog.errors import (
     IllegalStateError,
     NonEmptyGroupError,
 )
+from tests.aio.consuming import filled, polled
 from tests.aio.loops import in_loop, watched
-from tests.aio.test_consumer import filled, polled
 
 
 @in_loop

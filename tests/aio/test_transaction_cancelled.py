@@ -10,7 +10,7 @@ import pytest
 
 import streamlog.aio
 from tests.aio.loops import cancelled_at, in_loop, until
-from tests.aio.test_transactions import OWN, open_producers, values
+from tests.aio.transacting import OWN, open_producers, values
 
 ROUNDS_MAX = 30
 

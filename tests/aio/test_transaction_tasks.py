@@ -25,7 +25,7 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from tests.aio.loops import in_loop, until
-from tests.aio.test_transactions import OWN, filled, open_producers, values
+from tests.aio.transacting import OWN, filled, open_producers, values
 
 TP = TopicPartition("in", 0)
 

@@ -17,9 +17,9 @@ from streamlog.core.transaction.transaction import State as TransactionState
 from streamlog.errors import DiskFullError, StoreFullError
 from streamlog.record import OffsetAndMetadata
 from tests.broker.builders import produce
-from tests.broker.coordinators.test_group_coordinator import T0, Clocked, join, sync
-from tests.broker.coordinators.test_transaction_coordinator import batch, init, state
-from tests.broker.coordinators.test_transaction_coordinator import produce as produce_batch
+from tests.broker.coordinators.group_requests import T0, Clocked, join, sync
+from tests.broker.coordinators.transaction_requests import batch, init, state
+from tests.broker.coordinators.transaction_requests import produce as produce_batch
 
 
 @pytest.fixture

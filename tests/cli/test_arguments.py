@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from argparse import ArgumentTypeError, _SubParsersAction
-from collections.abc import Iterator
+from argparse import ArgumentTypeError
 
 import pytest
 
 from streamlog.cli.arguments import (
     COMMANDS,
     DIRECTORY_DEFAULT,
-    Parser,
     build_parser,
     key_value,
     seconds,
@@ -18,6 +16,7 @@ from streamlog.cli.arguments import (
 )
 from streamlog.cli.failures import UsageError
 from streamlog.errors.wording import closest
+from tests.cli.parsers import leaves
 
 
 def test_global_options_are_accepted_before_or_after_the_command() -> None:
@@ -86,15 +85,6 @@ def test_tilde_is_expanded_in_every_path_argument(
 def test_tilde_is_not_expanded_in_other_arguments() -> None:
     parsed = build_parser().parse_args(["produce", "t", "--key=~", "--null=~", "--separator=~"])
     assert (parsed.key, parsed.null, parsed.separator) == ("~", "~", "~")
-
-
-def leaves(parser: Parser, words: tuple[str, ...] = ()) -> Iterator[tuple[tuple[str, ...], Parser]]:
-    """Yield the words and the parser of every runnable command."""
-    families = [action for action in parser._actions if isinstance(action, _SubParsersAction)]
-    if not families:
-        yield words, parser
-    for name, child in [pair for family in families for pair in family.choices.items()]:
-        yield from leaves(child, (*words, name))
 
 
 def test_misspelled_option_of_any_command_gets_a_suggestion() -> None:

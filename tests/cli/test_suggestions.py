@@ -8,7 +8,7 @@ import pytest
 
 from streamlog.cli.arguments import build_parser
 from streamlog.cli.suggestions import COMMANDS, OPTIONS, option_hint
-from tests.cli.test_arguments import leaves
+from tests.cli.parsers import leaves
 
 PARSERS = {" ".join(words): parser for words, parser in leaves(build_parser())}
 

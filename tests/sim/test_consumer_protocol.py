@@ -14,13 +14,8 @@ from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.options import draw
 from streamlog.testing.fuzz.workload import Outcome, run
 from tests.sim.mutations import mutated
+from tests.sim.other_clients import OTHER_CLIENTS
 from tests.sim.transaction_mutations import assign_before_the_revocation_is_confirmed
-
-OTHER_CLIENTS = frozenset(
-    f"{role}-{number}"
-    for role in ("producer", "member", "reader", "worker", "copy-reader")
-    for number in range(4)
-)
 
 
 def run_group_only(seed: int) -> Outcome:

@@ -11,8 +11,8 @@ from streamlog.testing.fuzz.job_queue import EVENTS
 from streamlog.testing.fuzz.options import draw
 from streamlog.testing.fuzz.workload import Outcome, run
 from tests.sim.mutations import mutated
+from tests.sim.other_clients import OTHER_CLIENTS
 from tests.sim.queue_mutations import QUEUE_MUTATIONS
-from tests.sim.test_consumer_protocol import OTHER_CLIENTS
 
 
 def run_queue_only(seed: int) -> Outcome:

@@ -15,7 +15,7 @@ from datetime import datetime, timedelta
 import pytest
 
 import streamlog
-from streamlog.sql.persistent.planner import Planner
+from tests.sql.batch_sizes import use_batches_of
 from tests.sql.random_nested_sql import COLUMNS, LOOKUP, STREAMS, TABLE, Generator
 
 QUERIES = 6
@@ -87,17 +87,6 @@ class Databases:
 
 def encoded(row):
     return json.dumps(dict(zip("abvt", row, strict=True)), default=datetime.isoformat).encode()
-
-
-def use_batches_of(records, monkeypatch):
-    build = Planner.application
-
-    def application(self, entry):
-        app = build(self, entry)
-        app.program.commit_records = records
-        return app
-
-    monkeypatch.setattr(Planner, "application", application)
 
 
 def random_queries(rng):

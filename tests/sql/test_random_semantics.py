@@ -15,7 +15,7 @@ from typing import NamedTuple
 import pytest
 
 import streamlog
-from tests.sql.test_random_nested_queries import use_batches_of
+from tests.sql.batch_sizes import use_batches_of
 
 QUERIES = 8
 TABLE, STREAM, UNDECLARED = "stock", "changes", "raw"

@@ -9,8 +9,7 @@ import pytest
 
 from streamlog.errors import SerializationError, SqlError
 from tests.schemas.samples import field, record
-from tests.sql.test_types_and_keys import spread, warnings, written
-from tests.sql.typed_records import both_ways, memory_cluster, rows
+from tests.sql.typed_records import both_ways, memory_cluster, rows, spread, warnings, written
 
 fastavro = pytest.importorskip("fastavro")
 KEYS = record(field("id", "long")), record(field("id", "long"), field("region", "string", default="eu"))

@@ -9,7 +9,7 @@ from struct import pack
 import pytest
 
 from streamlog.sql.persistent import planner
-from tests.sql.typed_records import both_ways, memory_cluster, rows
+from tests.sql.typed_records import both_ways, memory_cluster, rows, spread, warnings, written
 
 
 @pytest.fixture
@@ -18,30 +18,9 @@ def cluster():
         yield cluster
 
 
-def spread(cluster, topic, *records):
-    """Write values, or pairs of a key and a value, to two partitions in turn."""
-    cluster.create_topic(topic, partitions=2, exist_ok=True)
-    with cluster.producer() as producer:
-        for number, record in enumerate(records):
-            key, value = record if isinstance(record, tuple) else (None, record)
-            producer.send(topic, value, key, partition=number % 2)
-
-
 def declare(cluster, name, columns, *records, kind="STREAM"):
     cluster.sql(f"CREATE {kind} {name} ({columns}) WITH (partitions=2)")
     spread(cluster, name, *records)
-
-
-def written(cluster, name):
-    cluster.sql(f"SELECT * FROM {name}")
-    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
-        consumer.assign([(name, 0), (name, 1)])
-        consumer.seek_to_beginning()
-        return {(record.key, record.value) for record in consumer}
-
-
-def warnings(cluster, query):
-    return "\n".join(map(str, cluster.sql(query).warnings))
 
 
 @pytest.mark.parametrize("form", ["x", "ARRAY[x]", "STRUCT(f := x)"])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import json
+
 import streamlog
 
 
@@ -42,3 +44,33 @@ def both_ways(cluster, query, kind="STREAM"):
     expected = sorted(map(tuple, pulled), key=repr)
     assert repr(sorted(kept, key=repr)) == repr(expected)
     return expected
+
+
+def store_old_entry(cluster, name, create, query=None, **more):
+    """Write a catalogue entry as the first version did, without a version number."""
+    cluster.sql("CREATE STREAM IF NOT EXISTS unused (n INT)")
+    cluster.create_topic(name)
+    write(
+        cluster, "_sql", (name.upper(), json.dumps({"create": create, "query": query, "name": name, **more}))
+    )
+
+
+def spread(cluster, topic, *records):
+    """Write values, or pairs of a key and a value, to two partitions in turn."""
+    cluster.create_topic(topic, partitions=2, exist_ok=True)
+    with cluster.producer() as producer:
+        for number, record in enumerate(records):
+            key, value = record if isinstance(record, tuple) else (None, record)
+            producer.send(topic, value, key, partition=number % 2)
+
+
+def written(cluster, name):
+    cluster.sql(f"SELECT * FROM {name}")
+    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
+        consumer.assign([(name, 0), (name, 1)])
+        consumer.seek_to_beginning()
+        return {(record.key, record.value) for record in consumer}
+
+
+def warnings(cluster, query):
+    return "\n".join(map(str, cluster.sql(query).warnings))

@@ -17,7 +17,7 @@ from streamlog.storage.columns import read_columns
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import BATCH_START, pack_key
 from streamlog.storage.records import read_records
-from tests.storage.test_records import (
+from tests.storage.batch_runs import (
     LOG_ID,
     large_ones,
     shapes,

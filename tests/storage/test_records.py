@@ -19,7 +19,6 @@ from streamlog.format.batch import (
     ControlType,
     control_batch,
     seal_columnar,
-    seal_v2_columns,
     single_record_of,
 )
 from streamlog.format.batch_sealed import assemble
@@ -28,8 +27,16 @@ from streamlog.storage import log, records
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import BATCH_START, pack_key
 from streamlog.storage.records import read_records
-
-LOG_ID = 20
+from tests.storage.batch_runs import (
+    LOG_ID,
+    large_ones,
+    shapes,
+    single,
+    singles_alike,
+    singles_of_lengths,
+    singles_v2,
+    store,
+)
 
 
 class Found(NamedTuple):
@@ -55,39 +62,9 @@ def environment(tmp_path: Path) -> Iterator[Environment]:
     opened.close()
 
 
-def store(environment: Environment, *batches: Batch) -> int:
-    """Append the batches and return the end offset."""
-    offset = 0
-    transaction = environment.write()
-    for batch in batches:
-        log.append(transaction, LOG_ID, batch, offset, 0, batch.max_timestamp)
-        offset += batch.last_offset_delta + 1
-    transaction.commit()
-    return offset
-
-
 def found(environment: Environment, start: int, end: int, bytes_max: int = 1 << 20) -> Found:
     with environment.snapshot() as snapshot:
         return Found(*read_records(snapshot, LOG_ID, "t", 3, start, end, bytes_max))
-
-
-def single(number: int, **options: object) -> Batch:
-    return seal_columnar([b"k%d" % number], [b"v%d" % number], timestamps=[1000 + number], **options)  # type: ignore[arg-type]
-
-
-def shapes() -> list[Batch]:
-    return [
-        single(0),
-        single(1, headers=[(("h", b"1"), ("h", None))]),
-        seal_columnar([None], [None], timestamps=[7]),
-        seal_columnar([b"a", b"b"], [b"1", b"2"], timestamps=[5, 9]),
-        seal_columnar([b"a"] * 50, [b"x" * 100] * 50, timestamps=5, codec=Codec.ZSTD),
-        seal_v2_columns([b"w"], [b"wire"], timestamps=[11]),
-        seal_v2_columns([b"w", None], [b"wire", None], timestamps=[11, 12], headers=[(("a", b""),), ()]),
-        single(8).with_log_append_time(99_999),
-        seal_columnar([b"h"], [b"hole"], timestamps=[3], offsets=[4]),
-        single(9, codec=Codec.ZSTD),
-    ]
 
 
 def test_records_match_for_every_batch_shape(environment: Environment) -> None:
@@ -216,24 +193,8 @@ def answers(
     return given
 
 
-def singles_alike(count: int) -> list[Batch]:
-    return [seal_columnar([b"k%04d" % n], [b"v%04d" % n], timestamps=n) for n in range(count)]
-
-
-def singles_of_lengths(count: int) -> list[Batch]:
-    return [seal_columnar([b"k"], [b"v" * (n * 7 % 60)], timestamps=n) for n in range(count)]
-
-
-def singles_v2(count: int) -> list[Batch]:
-    return [seal_v2_columns([b"k%04d" % n], [b"v%04d" % n], timestamps=n) for n in range(count)]
-
-
 def singles_with_headers(count: int) -> list[Batch]:
     return [single(n, headers=[(("h", b"1"),)] if n % 50 == 0 else None) for n in range(count)]
-
-
-def large_ones(count: int) -> list[Batch]:
-    return [seal_columnar([b"a"] * 9, [b"%d" % n for n in range(9)], timestamps=5)] * (count % 7)
 
 
 def markers(count: int) -> list[Batch]:

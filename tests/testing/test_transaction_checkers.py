@@ -15,7 +15,7 @@ from streamlog.testing import Simulation
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.checks import Checks
 from streamlog.testing.transaction_checkers import ExactlyOnce
-from tests.testing.test_checkers import Opened, corrupt_replica, failing_checker, opened, replica
+from tests.testing.broken_clusters import Opened, corrupt_replica, failing_checker, opened, replica
 
 __all__ = ("opened",)  # a fixture
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import pytest
 
 import streamlog
-from tests.ui import test_browser
+from tests.ui.browsers import Open, expect
+from tests.ui.browsers import browser as browser
+from tests.ui.browsers import open_page as open_page
+from tests.ui.browsers import owner as owner
 from tests.ui.consoles import VIEWS
-from tests.ui.test_browser import Open, expect
 
 pytestmark = pytest.mark.browser
-browser, open_page, owner = test_browser.browser, test_browser.open_page, test_browser.owner
 
 PHONE = {"width": 360, "height": 740}
 CRAMPED = """() => {

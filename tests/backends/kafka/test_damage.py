@@ -12,7 +12,7 @@ import streamlog
 from streamlog import Cluster, TopicPartition
 from streamlog.errors import CorruptRecordError
 from streamlog.format.compression import Codec
-from tests.client.test_corruption import flip
+from tests.client.corruption import flip
 from tests.wire.wire_client import WireClient, batch, produce
 
 T0 = TopicPartition("t", 0)

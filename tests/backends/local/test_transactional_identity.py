@@ -10,8 +10,8 @@ import pytest
 from streamlog.backends.local.transactional_identity import TransactionalIdentity
 from streamlog.errors import IllegalStateError
 from tests.broker.interrupting import KINDS, interrupted_at
-from tests.client.transactions.test_transactions import cluster as cluster
-from tests.client.transactions.test_transactions import fill, read
+from tests.client.transactions.helpers import cluster as cluster
+from tests.client.transactions.helpers import fill, read
 
 
 def test_each_transaction_starts_with_fresh_state() -> None:

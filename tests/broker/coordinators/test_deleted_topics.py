@@ -11,7 +11,7 @@ import streamlog
 from streamlog import Cluster
 from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.coordinators.group_coordinator import GroupCoordinator
-from tests.broker.coordinators.test_offset_commits import commit, end, load_anew, offsets
+from tests.broker.coordinators.offset_requests import commit, end, load_anew, offsets
 
 
 @pytest.fixture

@@ -29,15 +29,12 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.runtime import ThreadedRuntime
-from streamlog.runtime.clock import ManualClock
 from streamlog.storage import log
 from streamlog.storage.env import WriteTransaction
 from streamlog.storage.keys import CheckpointKind
 from tests.broker.builders import batch_of, in_thread, opened, produce
+from tests.broker.coordinators.group_requests import T0, Clocked, join, sync
 from tests.broker.interrupting import Interrupt
-
-T0 = TopicPartition("t", 0)
 
 
 def commit(cluster: BrokerCluster, group: str, offset: int, partition: TopicPartition = T0) -> None:
@@ -49,36 +46,6 @@ def commit(cluster: BrokerCluster, group: str, offset: int, partition: TopicPart
 
 def committed(cluster: BrokerCluster, group: str) -> dict[TopicPartition, int]:
     return {tp: offset.offset for tp, offset in cluster.coordinator.committed(group, None).items()}
-
-
-def join(cluster: BrokerCluster, group: str, **options: Any) -> events.JoinGroupReply:
-    options = {"session_timeout_ms": 10_000, "rebalance_timeout_ms": 30_000, **options}
-    event = events.JoinGroup(token=0, protocols=(("range", b""),), incarnation=cluster.incarnation, **options)
-    reply: events.JoinGroupReply = cluster.call_group(group, event)
-    return reply
-
-
-def sync(cluster: BrokerCluster, group: str, joined: events.JoinGroupReply) -> None:
-    event = events.SyncGroup(
-        token=0,
-        member_id=joined.member_id,
-        generation=joined.generation,
-        assignments=((joined.member_id, b"all"),),
-    )
-    cluster.call_group(group, event)
-
-
-class Clocked:
-    """A cluster with a manual clock."""
-
-    def __init__(self, path: Path, **options: Any) -> None:
-        self.clock = ManualClock(1_000_000)
-        self.cluster = opened(path, ThreadedRuntime(self.clock), **options)
-        self.cluster.create_topic("t", 1, 1, {})
-
-    def tick(self, ms: int) -> None:
-        self.clock.advance(ms)
-        self.cluster.broker.call(Tick())
 
 
 @pytest.fixture

@@ -8,18 +8,14 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
-from streamlog.broker.coordinators.offset_commits import transactional
 from streamlog.broker.partitions.checkpointing import save_fold
-from streamlog.broker.requests import api
 from streamlog.cluster.readonly.groups import GroupsFold
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.core.coordinator_partition import coordinator_partition
-from streamlog.core.group.group_events import DeleteGroup, ExpireOffsets, OffsetCommit, TopicsDeleted
+from streamlog.core.group.group_events import DeleteGroup, ExpireOffsets, TopicsDeleted
 from streamlog.errors import InvalidProducerEpochError, UnstableOffsetCommitError
-from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.storage.fold_checkpoints import load_fold
-
-T0, T1 = TopicPartition("t", 0), TopicPartition("t", 1)
+from tests.broker.coordinators.offset_requests import T0, T1, commit, end, load_anew, offsets
 
 
 @pytest.fixture
@@ -28,35 +24,6 @@ def cluster() -> Any:
         made.create_topic("t", 2)
         brokers_of(made).ensure_offsets_topic()
         yield made
-
-
-def commit(cluster: Any, producer_id: int | None, epoch: int = 0, **offsets: int) -> None:
-    """Commit offsets for partitions t-0 (`zero`) and t-1 (`one`)."""
-    named = {"zero": T0, "one": T1}
-    event = OffsetCommit(
-        token=0, offsets={named[name]: OffsetAndMetadata(at) for name, at in offsets.items()}
-    )
-    sent = event if producer_id is None else transactional(event, producer_id, epoch)
-    brokers_of(cluster).call_group("g", sent)
-
-
-def end(cluster: Any, producer_id: int, is_commit: bool, epoch: int = 1) -> None:
-    request = api.WriteMarkers(
-        producer_id, epoch, 0, is_commit, [("__consumer_offsets", coordinator_partition("g", 3))]
-    )
-    [produced] = brokers_of(cluster).broker.call(request)
-    assert produced.error is None
-
-
-def offsets(cluster: Any) -> list[int]:
-    found = brokers_of(cluster).coordinator.committed("g", None)
-    return [found[partition].offset if partition in found else -1 for partition in (T0, T1)]
-
-
-def load_anew(cluster: Any) -> None:
-    backend = brokers_of(cluster)
-    partition = backend.broker.partition("__consumer_offsets", coordinator_partition("g", 3))
-    backend.broker.coordinators.groups.unload(partition)
 
 
 @pytest.mark.parametrize("is_commit", [True, False])

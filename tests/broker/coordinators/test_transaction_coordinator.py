@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from threading import Thread
 from types import ModuleType
-from typing import Any
 
 import msgspec
 import pytest
@@ -35,13 +34,13 @@ from streamlog.errors import (
     StreamlogError,
     UnknownMemberIdError,
 )
-from streamlog.format.batch import Batch, seal_columnar
+from streamlog.format.batch import seal_columnar
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.storage import log
 from streamlog.storage.keys import pack_key
 from tests.broker.builders import opened
+from tests.broker.coordinators.transaction_requests import T, batch, init, produce, state
 
-T = 1_700_000_000_000
 T0 = TopicPartition("t", 0)
 
 
@@ -52,32 +51,6 @@ def cluster(tmp_path: Path) -> Iterator[BrokerCluster]:
     made.ensure_offsets_topic()
     yield made
     made.close()
-
-
-def init(cluster: BrokerCluster, name: str = "x", timeout_ms: int = 60_000) -> tuple[int, int]:
-    return call_transaction(cluster, name, api.InitProducerId(timeout_ms, cluster.metadata.new_producer_id()))
-
-
-def batch(identity: tuple[int, int], sequence: int = 0) -> Batch:
-    return seal_columnar(
-        None,
-        [b"v"],
-        timestamps=T,
-        producer_id=identity[0],
-        producer_epoch=identity[1],
-        base_sequence=sequence,
-        transactional=True,
-    )
-
-
-def produce(cluster: BrokerCluster, one: Batch, number: int = 0, name: str | None = "x") -> Any:
-    request = api.Produce([("t", number, one)], transactional_id=name)
-    (produced,) = cluster.broker.call(request)
-    return produced
-
-
-def state(cluster: BrokerCluster, name: str = "x") -> Any:
-    return cluster.broker.coordinators.transactions.states()[name]
 
 
 def records(cluster: BrokerCluster) -> int:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -29,32 +28,14 @@ from streamlog.errors import (
     TransactionAbortableError,
 )
 from streamlog.testing import Faults, Simulation
+from tests.client.transactions.helpers import cluster as cluster
+from tests.client.transactions.helpers import fill, read
 from tests.waiting import until
-
-
-@pytest.fixture
-def cluster(tmp_path: Path) -> Iterator[Any]:
-    with streamlog.open(tmp_path / "c", sync="off") as opened:
-        opened.create_topic("in", partitions=2)
-        opened.create_topic("out", partitions=3)
-        yield opened
-
-
-def read(cluster: Any, isolation_level: str = "read_committed", topic: str = "out") -> list[bytes]:
-    """Return the topic's values, sorted because partitions are read in any order."""
-    with cluster.consumer(isolation_level=isolation_level, stop_at_end=True) as consumer:
-        consumer.assign([(topic, number) for number in range(len(cluster.topic(topic)))])
-        return sorted(record.value for record in consumer)
 
 
 def identity_of(producer: Any) -> Any:
     transactions: Any = producer_backend_of(producer).transactions
     return transactions.identity
-
-
-def fill(cluster: Any, count: int) -> None:
-    with cluster.producer() as producer:
-        producer.send_many("in", [(b"%d" % (number % 7), b"%03d" % number) for number in range(count)])
 
 
 # -- atomicity -----------------------------------------------------------------------------------------------

@@ -12,7 +12,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import direct_produce, frames, host
 from streamlog.cluster.sharing.host_watches import HostWatches
-from tests.client.producing.test_direct_writes import TOPICS, counted, records, send_all
+from tests.client.producing.direct_writes import TOPICS, counted, records, send_all
 from tests.sharing import guest_of
 from tests.waiting import SECONDS_MAX, until
 

@@ -80,3 +80,13 @@ def rejected(cluster, url: str, **options) -> list[bytes | None]:
     """Export the topic `t` with a dead-letter topic, and return the keys of all dead letters so far."""
     export(cluster, url, "t", errors_deadletterqueue_topic_name="letters", **options)
     return [letter.key for letter in dead_letters(cluster)]
+
+
+def add_trigger(url: str, event: str, body: str) -> None:
+    name = event.replace(" ", "_")
+    start = f"CREATE TRIGGER {name} {event} ON t FOR EACH ROW"
+    if dialect_of(url) == "postgresql":
+        function = f"CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NEW; END $$"
+        run(url, function, f"{start} EXECUTE FUNCTION {name}()")
+    else:
+        run(url, f"{start} BEGIN {body}; END")

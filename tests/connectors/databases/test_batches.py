@@ -4,17 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.connectors.databases.helpers import dialect_of, export, rejected, run, send_in_order
-
-
-def add_trigger(url: str, event: str, body: str) -> None:
-    name = event.replace(" ", "_")
-    start = f"CREATE TRIGGER {name} {event} ON t FOR EACH ROW"
-    if dialect_of(url) == "postgresql":
-        function = f"CREATE FUNCTION {name}() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN {body}; RETURN NEW; END $$"
-        run(url, function, f"{start} EXECUTE FUNCTION {name}()")
-    else:
-        run(url, f"{start} BEGIN {body}; END")
+from tests.connectors.databases.helpers import add_trigger, export, rejected, run, send_in_order
 
 
 @pytest.mark.parametrize(

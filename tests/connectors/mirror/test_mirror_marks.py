@@ -14,7 +14,7 @@ from streamlog.connectors.mirror.mirror_positions import PREFIX
 from streamlog.connectors.mirror.mirror_run import Mirror
 from streamlog.errors import LogTruncationError, UnknownTopicOrPartitionError
 from streamlog.format.batch import HEADER_BYTES
-from tests.client.test_corruption import flip
+from tests.client.corruption import flip
 from tests.integration.mirrored import contents
 
 TP = TopicPartition("t", 0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from streamlog.core.group import group_events as events
 from streamlog.core.group.group_state import State
 from streamlog.errors import IllegalGenerationError, RebalanceInProgressError, UnknownMemberIdError
-from tests.core.group.test_group_rebalance import Driver
+from tests.core.group.driver import Driver
 
 
 def stable(session_ms: int = 1_000) -> Driver:

@@ -14,9 +14,9 @@ import pytest
 
 import streamlog
 from streamlog.backends.local.admin import brokers_of
+from tests.integration.clients.features import SCENARIOS
 from tests.integration.clients.matrix import CLIENTS, FEATURES
 from tests.integration.clients.scenarios import WAIT_S, World, shared, values, values_of
-from tests.integration.clients.test_matrix import SCENARIOS
 from tests.waiting import until
 
 pytestmark = [

@@ -12,13 +12,12 @@ import pytest
 
 import streamlog
 from streamlog.errors import InconsistentGroupProtocolError
-from tests.integration.clients import administration, failovers, scenarios
 from tests.integration.clients.client import Client, NotInClientError
+from tests.integration.clients.features import SCENARIOS
 from tests.integration.clients.matrix import CANNOT, CLIENTS, FEATURES, NEEDS
 from tests.integration.clients.scenarios import World
 
 pytestmark = pytest.mark.integration
-SCENARIOS = {**vars(administration), **vars(failovers), **vars(scenarios)}
 
 
 def cells() -> Iterator[object]:

@@ -14,6 +14,7 @@ from streamlog import Record, connectors
 from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.connectors.databases.helpers import (
+    add_trigger,
     csv_row,
     dead_letters,
     export,
@@ -23,8 +24,7 @@ from tests.connectors.databases.helpers import (
     send_in_order,
     send_records,
 )
-from tests.connectors.databases.test_batches import add_trigger
-from tests.integration.connectors.test_sql_servers import only_mariadb, only_postgresql, postgresql, url
+from tests.integration.connectors.sql_servers import only_mariadb, only_postgresql, postgresql, url
 
 __all__ = ["cluster", "postgresql", "url"]
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import random
 import threading
-from collections.abc import Iterator
 from contextlib import closing, suppress
 from decimal import Decimal
 
@@ -25,7 +24,9 @@ from tests.connectors.databases import (
     test_sql_sink,
 )
 from tests.connectors.databases.helpers import dead_letters, engine_for, export, run, sa, send, send_records
-from tests.connectors.postgres import served
+from tests.integration.connectors.sql_servers import only_mariadb, only_postgresql
+from tests.integration.connectors.sql_servers import postgresql as postgresql
+from tests.integration.connectors.sql_servers import url as url
 
 __all__ = ["cluster"]
 
@@ -44,8 +45,6 @@ globals().update(
     if name.startswith("test_") and "url" in test.__code__.co_varnames[: test.__code__.co_argcount]
 )
 
-only_postgresql = pytest.mark.parametrize("url", ["postgresql"], indirect=True)
-only_mariadb = pytest.mark.parametrize("url", ["mariadb"], indirect=True)
 
 SHOP = (
     "CREATE TABLE buyers (id INT PRIMARY KEY, mail VARCHAR(9) UNIQUE)",
@@ -53,21 +52,6 @@ SHOP = (
     "FOREIGN KEY (buyer) REFERENCES buyers (id) ON UPDATE CASCADE ON DELETE CASCADE)",
     "CREATE TABLE items (id INT PRIMARY KEY, part_of INT, FOREIGN KEY (part_of) REFERENCES orders (id))",
 )
-
-
-@pytest.fixture(scope="module")
-def postgresql() -> Iterator[str]:
-    yield from served()
-
-
-@pytest.fixture(params=["postgresql", "mariadb"])
-def url(request: pytest.FixtureRequest) -> str:
-    url = request.getfixturevalue(request.param)
-    if request.param == "postgresql":
-        run(url, "DROP SCHEMA IF EXISTS public, sales CASCADE", "CREATE SCHEMA public")
-    else:
-        run(url, "DROP DATABASE IF EXISTS sales", "DROP DATABASE shop", "CREATE DATABASE shop")
-    return url
 
 
 def key(table: str, id: int) -> bytes:

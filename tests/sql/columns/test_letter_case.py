@@ -5,8 +5,7 @@ from __future__ import annotations
 import pytest
 
 from streamlog.errors import SqlError
-from tests.sql.columns.test_names import store_old_entry
-from tests.sql.typed_records import memory_cluster, rows, write
+from tests.sql.typed_records import memory_cluster, rows, store_old_entry, write
 
 
 @pytest.fixture(params=["inferred", "declared"])

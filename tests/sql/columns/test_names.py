@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
-from tests.sql.typed_records import both_ways, memory_cluster, rows, stored, write
+from tests.sql.typed_records import both_ways, memory_cluster, rows, store_old_entry, stored, write
 
 
 @pytest.fixture
@@ -76,15 +74,6 @@ def test_later_field_does_not_change_a_stored_query(cluster):
     cluster.sql("PAUSE ALL; RESUME ALL; CREATE OR REPLACE STREAM copied AS SELECT value AS v FROM t")
     write(cluster, "t", '{"value":3}')
     assert rows(cluster, "SELECT v FROM copied") == [({"n": 1},), ({"value": 2},), ({"value": 3},)]
-
-
-def store_old_entry(cluster, name, create, query=None, **more):
-    """Write a catalogue entry as the first version did, without a version number."""
-    cluster.sql("CREATE STREAM IF NOT EXISTS unused (n INT)")
-    cluster.create_topic(name)
-    write(
-        cluster, "_sql", (name.upper(), json.dumps({"create": create, "query": query, "name": name, **more}))
-    )
 
 
 def test_old_query_keeps_the_pseudo_column(cluster):

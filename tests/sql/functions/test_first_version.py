@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.sql.columns.test_names import store_old_entry
-from tests.sql.typed_records import memory_cluster, rows, stored, write
+from tests.sql.typed_records import memory_cluster, rows, store_old_entry, stored, write
 
 
 @pytest.fixture

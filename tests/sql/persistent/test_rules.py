@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-from collections import Counter
 from contextlib import contextmanager
 from math import inf
 
@@ -14,8 +12,8 @@ import streamlog
 from streamlog.errors import SqlError
 from streamlog.sql.persistent import planner
 from streamlog.sql.persistent.simple.query import SimpleQuery
+from tests.sql.persistent.helpers import STANDARD, bag, send
 
-STANDARD = "WITH (semantics='standard')"
 PER_TEAM = "SELECT team, SUM(hours) AS hours FROM tasks GROUP BY team"
 SOURCES = """
     CREATE TABLE tasks (id STRING PRIMARY KEY, team STRING, hours INT, x DOUBLE) WITH (partitions=2);
@@ -28,16 +26,6 @@ def cluster():
     with streamlog.open(":memory:") as cluster:
         cluster.sql(SOURCES)
         yield cluster
-
-
-def send(cluster, topic, *records):
-    with cluster.producer() as producer:
-        for key, row in records:
-            producer.send(topic, None if row is None else json.dumps(row).encode(), key=key and key.encode())
-
-
-def bag(cluster, query):
-    return Counter(map(tuple, cluster.sql(query)))
 
 
 def explained(cluster, what):

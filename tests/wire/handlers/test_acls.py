@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 import streamlog
-from tests.wire.handlers.test_authentication import authenticate
+from tests.wire.handlers.authenticating import authenticate
 from tests.wire.wire_client import WireClient
 
 USERS = {"alice": "secret"}

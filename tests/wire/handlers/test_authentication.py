@@ -11,18 +11,9 @@ import streamlog
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
 from streamlog.wire.security.scram import HASHES
-from tests.wire.security.test_scram import proof
+from tests.wire.handlers.authenticating import USERS, authenticate
+from tests.wire.security.scram_exchange import proof
 from tests.wire.wire_client import WireClient, batch, produce
-
-USERS = {"alice": "secret"}
-
-
-def authenticate(client: WireClient, user: str = "alice", password: str = "secret", version: int = 2) -> int:
-    """Authenticate with PLAIN and return the error code."""
-    client.call("SaslHandshake", 1, mechanism="PLAIN")
-    token = f"\0{user}\0{password}".encode()
-    code: int = client.call("SaslAuthenticate", version, auth_bytes=token)["error_code"]
-    return code
 
 
 def test_client_is_served_only_after_authentication(cluster: streamlog.Cluster) -> None:

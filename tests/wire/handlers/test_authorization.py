@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
@@ -14,39 +13,23 @@ from streamlog.wire.handlers.authorization import RULES
 from streamlog.wire.handlers.requests import SERVED
 from streamlog.wire.protocol.codec import APIS, Message
 from tests.wire.consumer_group import WireGroup
-from tests.wire.handlers.test_authentication import authenticate
+from tests.wire.handlers.authenticating import authenticate
+from tests.wire.handlers.authorizing import (
+    CREATE,
+    DELETE,
+    DESCRIBE,
+    GROUP,
+    READ,
+    TOPIC,
+    TRANSACTION,
+    WRITE,
+    allow,
+)
+from tests.wire.handlers.authorizing import admin as admin
+from tests.wire.handlers.authorizing import alice as alice
+from tests.wire.handlers.authorizing import listener as listener
 from tests.wire.share_member import Member, configure, offsets
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch, fetch_fields, produce, produce_fields
-
-READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE = 3, 4, 5, 6, 7, 8
-TOPIC, GROUP, CLUSTER, TRANSACTION = 2, 3, 4, 5
-
-
-def allow(
-    cluster: streamlog.Cluster, kind: int, name: str, operation: int, principal: str = "User:alice"
-) -> None:
-    assert create_acls(cluster._backend, [Acl(kind, name, 3, principal, "*", operation, 3)]) == [None]
-
-
-@pytest.fixture
-def listener(cluster: streamlog.Cluster) -> Iterator[Any]:
-    options = {"super_users": ["admin"], "allow_everyone_if_no_acl_found": False}
-    with cluster.listen(users={"alice": "secret", "admin": "secret"}, **options) as listener:
-        yield listener
-
-
-@pytest.fixture
-def alice(listener: Any) -> Iterator[WireClient]:
-    with WireClient(listener.bootstrap_servers) as client:
-        assert authenticate(client) == 0
-        yield client
-
-
-@pytest.fixture
-def admin(listener: Any) -> Iterator[WireClient]:
-    with WireClient(listener.bootstrap_servers) as client:
-        assert authenticate(client, "admin") == 0
-        yield client
 
 
 def codes(response: Any) -> set[int]:

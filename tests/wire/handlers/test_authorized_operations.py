@@ -3,7 +3,7 @@ from __future__ import annotations
 from typing import Any
 
 import streamlog
-from tests.wire.handlers.test_authorization import (
+from tests.wire.handlers.authorizing import (
     ALTER,
     CLUSTER,
     DESCRIBE,

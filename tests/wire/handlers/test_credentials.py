@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import streamlog
-from tests.wire.handlers.test_authentication import USERS, authenticate
+from tests.wire.handlers.authenticating import USERS, authenticate
 from tests.wire.wire_client import WireClient
 
 

@@ -9,7 +9,7 @@ import pytest
 from streamlog.errors import IllegalSaslStateError, SaslAuthenticationError, UnsupportedSaslMechanismError
 from streamlog.wire.security.sasl import Authentication
 from streamlog.wire.security.users import Users
-from tests.wire.security.test_scram import proof
+from tests.wire.security.scram_exchange import proof
 
 FETCH, HANDSHAKE, VERSIONS, AUTHENTICATE = 1, 17, 18, 36
 MECHANISMS = ["PLAIN", "SCRAM-SHA-256"]

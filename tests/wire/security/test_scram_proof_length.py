@@ -8,7 +8,7 @@ import pytest
 
 from streamlog.errors import SaslAuthenticationError
 from streamlog.wire.security.scram import HASHES, INVALID_CREDENTIALS
-from tests.wire.security.test_scram import FIRST, proof, server
+from tests.wire.security.scram_exchange import FIRST, proof, server
 
 
 @pytest.mark.parametrize("mechanism", HASHES)

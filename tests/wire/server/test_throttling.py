@@ -9,7 +9,7 @@ import pytest
 
 import streamlog
 from streamlog.wire.protocol.codec import encode_request
-from tests.wire.handlers.test_authentication import USERS, authenticate
+from tests.wire.handlers.authenticating import USERS, authenticate
 from tests.wire.wire_client import KEYS, WireClient, batch, fetch_fields, produce, produce_fields
 
 QUOTA = 100_000

@@ -12,7 +12,7 @@ import streamlog
 from streamlog.errors import TopologyChangedError
 from streamlog.sql.persistent.workers import worker
 from streamlog.sql.persistent.workers.catch_up import CatchUp
-from tests.sql.persistent.test_rules import bag, send
+from tests.sql.persistent.helpers import bag, send
 
 
 @pytest.fixture

@@ -1,0 +1,16 @@
+"""Set the size of the batches that persistent queries process."""
+
+from __future__ import annotations
+
+from streamlog.sql.persistent.planner import Planner
+
+
+def use_batches_of(records, monkeypatch):
+    build = Planner.application
+
+    def application(self, entry):
+        app = build(self, entry)
+        app.program.commit_records = records
+        return app
+
+    monkeypatch.setattr(Planner, "application", application)

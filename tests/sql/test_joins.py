@@ -1,0 +1,47 @@
+"""The columns of joins with USING, and the warnings of joins."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.sql.sample_sources import cluster as cluster
+from tests.sql.typed_records import both_ways, rows, write
+
+
+@pytest.mark.parametrize(
+    ("query", "expected"),
+    [
+        ("* FROM a JOIN b USING (x)", [(3, "l", "r")]),
+        ("* FROM a RIGHT JOIN b USING (x)", [(2, None, "r"), (3, "l", "r")]),
+        ("* FROM a FULL JOIN b USING (x)", [(1, "l", None), (2, None, "r"), (3, "l", "r")]),
+        ("x FROM (SELECT * FROM a FULL JOIN b USING (x) FULL JOIN a c USING (x))", [(1,), (2,), (3,)]),
+        ("b.* FROM a JOIN b USING (x)", [(3, "r")]),
+    ],
+)
+def test_star_with_using(cluster, query, expected):
+    assert both_ways(cluster, f"SELECT {query}", "TABLE") == expected
+
+
+def test_lookup_in_an_aggregated_table_warns(cluster):
+    cluster.sql("""
+        CREATE TABLE counts AS SELECT id, COUNT(*) AS total FROM s GROUP BY id;
+        CREATE STREAM in_counts AS SELECT s.id, total FROM s JOIN counts c ON s.id = c.id;
+        CREATE STREAM in_plain AS SELECT id, l FROM s JOIN a ON id = x;
+        CREATE TABLE of_tables AS SELECT x, total FROM a JOIN counts ON id = x;
+        CREATE TABLE latest AS SELECT s.id, total FROM s JOIN (SELECT * FROM counts) c ON s.id = c.id
+    """)
+    (warning,) = cluster.sql("SELECT * FROM in_counts").warnings
+    assert "(SELECT * FROM counts)" in warning.message
+    assert not any(
+        cluster.sql(f"SELECT * FROM {name}").warnings for name in ("in_plain", "of_tables", "latest")
+    )
+    assert rows(cluster, "SELECT * FROM latest ORDER BY id") == [(1, 1), (2, 1), (3, 1), (4, 1)]
+
+
+def test_join_of_booleans_numbers_and_strings_warns(cluster):
+    cluster.create_topic("flags", partitions=2)
+    query = "SELECT COUNT(*) FROM flags x JOIN flags y ON x.flag = y.flag"
+    write(cluster, "flags", '{"flag": true}', '{"flag": 1}')
+    assert rows(cluster, query) == [(4,)] and not cluster.sql(query).warnings
+    write(cluster, "flags", '{"flag": "true"}')
+    assert "do not match 1 and 0" in cluster.sql(query).warnings[0].message

@@ -1,0 +1,68 @@
+"""Which values are the same key in groups and joins: time zones, signed zeros and bytes."""
+
+from datetime import datetime, timezone
+
+import pytest
+
+from streamlog import Streams, serde
+from streamlog.sql.persistent import planner
+from streamlog.testing import TopologyDriver
+from tests.schemas.samples import field, record, rows
+from tests.values.topics import EAST, send
+from tests.values.topics import cluster as cluster
+
+AT = datetime(2024, 1, 1, 8, tzinfo=timezone.utc)
+
+
+@pytest.mark.parametrize("is_each_a_batch", [False, True])
+@pytest.mark.parametrize("keys", [(AT, AT.astimezone(EAST)), ((1, AT.astimezone(EAST)), (1, AT)), (1, True)])
+def test_groups_do_not_depend_on_batches(caplog, keys, is_each_a_batch):
+    app = Streams(":memory:", "app")
+    app.stream("t", value="json").group_by(keys.__getitem__).count("n")
+    with TopologyDriver(app, partitions={"t": 2}) as driver:
+        for index in (0, 1):
+            driver.send("t", index, key="k", run=is_each_a_batch)
+        driver.run()
+        assert [count for _, count in driver.store("n").items()] == [1, 1]
+    assert caplog.text.count("different keys") == 1
+
+
+@pytest.mark.parametrize("step", ["rekey", "distinct", "foreign", "global"])
+@pytest.mark.parametrize(("key", "warnings"), [(AT.astimezone(EAST), 1), ([-0.0], 1), ((AT, 0.0), 0)])
+def test_step_warns_about_an_offset_or_a_negative_zero(cluster, caplog, step, key, warnings):
+    cluster.create_topic("r", partitions=2)
+    send(cluster, "json", 1)
+    app = Streams(cluster, "app")
+    if step == "foreign":
+        app.table("t", value="json").join(app.table("r", value="json"), on=lambda _: key).to("out")
+    elif step == "global":
+        app.stream("t", value="json").join(app.global_table("r", value="json"), key=lambda _: key).to("out")
+    elif step == "distinct":
+        app.stream("t", value="json").distinct(lambda _: key, within="1h").to("out")
+    else:
+        app.stream("t", value="json").rekey(lambda _: key).to("out")
+    app.run(stop_at_end=True)
+    assert caplog.text.count("different keys") == warnings
+
+
+def test_bytes_differ_from_their_base64_in_a_pull_query(cluster):
+    union = ["string", "bytes"]
+    schema = serde.avro(record(field("u", union), field("a", {"type": "array", "items": union})))
+    send(cluster, schema, *({"u": value, "a": [value]} for value in (b"a", "YQ==")))
+    assert set(rows(cluster, "SELECT u, COUNT(*) FROM t GROUP BY u")) == {(b"a", 1), ("YQ==", 1)}
+    assert rows(cluster, "SELECT COUNT(DISTINCT u), COUNT(DISTINCT a) FROM t") == [(2, 2)]
+    assert rows(cluster, "SELECT COUNT(*) FROM t x JOIN t y ON x.u = y.u") == [(2,)]
+
+
+@pytest.mark.parametrize(("semantics", "counts"), [(5, [(1,), (1,)]), (6, [(2,)])])
+@pytest.mark.parametrize(
+    ("type", "nested"), [("ARRAY<DOUBLE>", lambda x: [x]), ("STRUCT<a DOUBLE>", lambda x: {"a": x})]
+)
+def test_nested_zeros_are_one_key_in_a_new_query(cluster, monkeypatch, type, nested, semantics, counts):
+    monkeypatch.setattr(planner, "SEMANTICS", semantics)
+    cluster.sql(f"CREATE STREAM s (x {type}) WITH (kafka_topic='t')")
+    cluster.sql("CREATE TABLE g AS SELECT x, COUNT(*) AS n FROM s GROUP BY x")
+    for zero in (0.0, -0.0):
+        send(cluster, "json", {"x": nested(zero)})
+        found = cluster.sql("SELECT n FROM g")
+    assert ([tuple(row) for row in found], "-0.0" in str(found.warnings)) == (counts, semantics == 5)
