@@ -8,13 +8,10 @@ columns of a CSV file follow its later rows.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from datetime import date, datetime, time, timezone
-from decimal import Decimal
 from typing import Any, Final
 
 from streamlog.connectors.databases import mysql
 from streamlog.connectors.databases.column_values import (
-    INT64_LIMIT,
     AnyValue,
     converter_for,
     is_number_type,
@@ -23,26 +20,13 @@ from streamlog.connectors.databases.column_values import (
 )
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
+from streamlog.connectors.databases.inference import inferred_kinds
 from streamlog.connectors.databases.key_equality import postgresql_type
 from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.table_names import TableName, is_identifier
 from streamlog.connectors.databases.tables import INFERRED, Target
-from streamlog.connectors.running.schema_headers import value_schema
 from streamlog.errors import ConnectorError
-from streamlog.files.column_types import SCHEMA_TYPES, types_of
-from streamlog.values.numbers import NON_FINITE, is_exact
 
-_CSV_TYPES: Final[dict[str, type]] = {
-    "boolean": bool,
-    "integer": int,
-    "double": float,
-    "decimal": Decimal,
-    "date": date,
-    "time": time,
-    "timestamp": datetime,
-    "timestamptz": timezone,
-}
-"""The class that represents each type during inference. `timezone` represents an aware `datetime`."""
 _MYSQL_DECIMAL: Final = (65, 30)
 """The largest precision and scale."""
 _MYSQL_VARCHAR_MAX: Final = 16_383
@@ -204,47 +188,25 @@ class TableDefinitions:
         return [ALTERNATE_KEY if any(hides_key(fields, key) for fields, key in keyed) else KEY]
 
     def _inferred_types(self, entries: Iterable[RowEntry]) -> dict[str, Any]:
-        """Infer column types. A field that is always null gets no column, unless a header gives its type."""
-        classes: dict[str, set[type]] = {}
-        nulls: dict[str, type] = {}
-        for entry in entries:
-            if entry.fields is not None and (schema := value_schema(entry.record)):
-                for name, shape in schema.shapes.items():
-                    if name not in nulls and (name in entry.fields or name in schema.omitted):
-                        nulls[name] = _class_of_kind(shape.kind)
-            declared = entry.cells and types_of(entry.record.headers)
-            for name, value in (entry.fields or {}).items():
-                is_typed = not isinstance(value, str) and _class_of(value) is not Decimal
-                if declared and name in declared.types and is_typed:
-                    classes.setdefault(name, set()).add(_CSV_TYPES[declared.types[name]])
-                elif value is not None:
-                    classes.setdefault(name, set()).add(_class_of(value))
-        columns: dict[str, tuple[str, set[type]]] = {}
-        for name, found in ({name: {kind} for name, kind in nulls.items()} | classes).items():
-            if is_identifier(name, self._database.dialect):
-                columns.setdefault(self._spelling(name), (name, set()))[1].update(found)
-        return {name: self._type_for(found) for name, found in columns.values()}
+        dialect = self._database.dialect
+        kinds = inferred_kinds(entries, self._spelling, holds_nan=dialect == "postgresql")
+        return {name: self._type_for(kind) for name, kind in kinds.items() if is_identifier(name, dialect)}
 
-    def _type_for(self, classes: set[type]) -> Any:
-        sa = self._sa
-        if _NonFinite in classes and len(classes) > 1 and self._database.dialect == "postgresql":
-            classes = classes - {_NonFinite} | {float}
-        if classes == {bool}:
-            return sa.Boolean()
-        if classes <= {int, _LongInteger}:
-            return sa.BigInteger()
-        if classes <= {int, float}:
-            return sa.Double()
-        if classes <= {int, _LongInteger, float, Decimal}:
-            is_rounded = self._database.dialect == "sqlite" and Decimal in classes  # it has no exact type
-            return sa.Text() if is_rounded else self._decimal()
-        if classes == {date}:
-            return sa.Date()
-        if classes <= {date, datetime} or classes == {timezone}:
-            return self._timestamp(classes == {timezone})
-        if classes == {time}:
-            return _mysql_types().TIME(fsp=6) if self._database.dialect == "mysql" else sa.Time()
-        return sa.JSON() if classes <= {dict, list} else self._text()
+    def _type_for(self, kind: str) -> Any:
+        sa, dialect = self._sa, self._database.dialect
+        return {
+            "boolean": sa.Boolean(),
+            "integer": sa.BigInteger(),
+            "double": sa.Double(),
+            "numeric": self._decimal(),
+            "decimal": sa.Text() if dialect == "sqlite" else self._decimal(),
+            "date": sa.Date(),
+            "timestamp": self._timestamp(),
+            "timestamptz": self._timestamp(True),
+            "time": _mysql_types().TIME(fsp=6) if dialect == "mysql" else sa.Time(),
+            "json": sa.JSON(),
+            "text": self._text(),
+        }[kind]
 
     def _decimal(self) -> Any:
         return self._sa.Numeric(*(_MYSQL_DECIMAL if self._database.dialect == "mysql" else ()))
@@ -397,29 +359,6 @@ class TableDefinitions:
                     execute(connection)
         except ValueError as error:
             raise ConnectorError(str(error)) from None
-
-
-class _LongInteger:
-    """Represents a 64-bit integer that a float would round."""
-
-
-class _NonFinite:
-    """Represents a string such as "NaN", which PostgreSQL can store among numbers."""
-
-
-def _class_of_kind(kind: str) -> type:
-    if kind in SCHEMA_TYPES:
-        return _CSV_TYPES[SCHEMA_TYPES[kind].partition(":")[0]]
-    return dict if kind in ("record", "array", "map") else str
-
-
-def _class_of(value: Any) -> type:
-    kind = type(value)
-    if kind is Decimal:
-        return float if is_exact(value) else Decimal
-    if kind is int and not -(2**53) <= value <= 2**53:
-        return _LongInteger if -INT64_LIMIT <= value < INT64_LIMIT else Decimal
-    return _NonFinite if kind is str and value in NON_FINITE else kind
 
 
 def _fits(convert: Any, value: Any) -> bool:
