@@ -7,15 +7,12 @@ their positions next to their output. All paths are relative to the current dire
 from __future__ import annotations
 
 import json
-import os
 import sqlite3
 from contextlib import closing
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import streamlog
 from streamlog import connectors
-from tests.promises.directories import pack
 
 
 def line(number: int) -> str:
@@ -55,14 +52,7 @@ def run_connectors(**options: object) -> dict[str, list[object]]:
     }
 
 
-def write_connectors(folder: Path) -> None:
-    """Run the connectors over three lines and rows, and save the result as `folder/connectors.zip`."""
-    previous = os.getcwd()
-    with TemporaryDirectory() as scratch:
-        os.chdir(scratch)
-        try:
-            add_input(range(1, 4))
-            run_connectors()
-        finally:
-            os.chdir(previous)
-        pack(Path(scratch), folder / "connectors.zip")
+def start_connectors() -> None:
+    """Run the connectors over three lines and rows."""
+    add_input(range(1, 4))
+    run_connectors()

@@ -14,7 +14,7 @@ from streamlog.cli import main
 from streamlog.testing import MovingClock
 from tests.promises.directories import MIRRORED, committed, held
 
-WRITTEN = sorted(path for path in Path(__file__).parent.glob("*/*.zip") if path.stem != "connectors")
+WRITTEN = sorted(path for path in Path(__file__).parent.glob("*/*.zip") if path.with_suffix(".json").exists())
 WRITTEN_MIRRORS = [path for path in WRITTEN if path.stem == "mirror"]
 
 

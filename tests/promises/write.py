@@ -1,24 +1,32 @@
 """Record a release's compatibility baseline: its interface and the directories that it writes.
 
     python -m tests.promises.write RELEASE        writes tests/promises/RELEASE/
+    python -m tests.promises.write RELEASE NAME   writes only NAME.zip, one of the archives in `unfinished_work`
 
-The script uses the first `streamlog` on the import path. For a release that predates this file, run it in a
-checkout of that release with PYTHONPATH set to this checkout.
+The script uses the first `streamlog` on the import path. To add an archive to an earlier release, copy this folder
+into a checkout of that release and run the script there.
 """
 
 from __future__ import annotations
 
 import json
 import sys
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from tests.promises.applications import write_applications
-from tests.promises.connectors import write_connectors
+from tests.promises.archives import write_archive
+from tests.promises.connectors import start_connectors
 from tests.promises.directories import write_directories
+from tests.promises.files import start_files
 from tests.promises.interface import interface
+from tests.promises.jobs import start_jobs
+from tests.promises.queries import start_queries
 
 LINE_CHARACTERS_MAX = 118
+WITHOUT_NESTED_QUERIES = ("a4b9e957",)
 
 
 def readable(value: Any, indent: str = "") -> str:
@@ -35,10 +43,24 @@ def readable(value: Any, indent: str = "") -> str:
     return f"{opening}\n{deeper}" + f",\n{deeper}".join(parts) + f"\n{indent}{closing}"
 
 
-def main(release: str) -> None:
+def unfinished_work(release: str) -> dict[str, Callable[[], object]]:
+    """Map the name of each archive to the function that writes its contents."""
+    return {
+        "connectors": start_connectors,
+        "files": start_files,
+        "jobs": start_jobs,
+        "queries": partial(start_queries, release not in WITHOUT_NESTED_QUERIES),
+    }
+
+
+def main(release: str, only: str | None = None) -> None:
     folder = Path(__file__).resolve().parent / release
     folder.mkdir(exist_ok=True)
-    write_connectors(folder)
+    for name, start in unfinished_work(release).items():
+        if only in (None, name):
+            write_archive(folder / f"{name}.zip", start)
+    if only is not None:
+        return
     contents = {
         "interface": interface(),
         "applications": write_applications(folder),
@@ -49,4 +71,4 @@ def main(release: str) -> None:
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

@@ -1,0 +1,49 @@
+"""Archives of work that a release left half done, and the date at which to resume it."""
+
+from __future__ import annotations
+
+import os
+import zipfile
+from collections.abc import Callable
+from contextlib import AbstractContextManager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import streamlog
+from streamlog import Cluster
+from streamlog.testing import MovingClock
+from tests.promises.directories import pack
+
+START_MS = 1_767_607_200_000
+"""2026-01-05 10:00 UTC. Clusters are opened on this day, so retention deletes nothing however old an archive is."""
+HOUR_MS = 3_600_000
+
+
+def open_after(hours: int, **options: Any) -> AbstractContextManager[Cluster]:
+    """Open `data` in the current directory, with the clock set to some hours after `START_MS`."""
+    clock = MovingClock()
+    clock.set_wall_ms(START_MS + hours * HOUR_MS)
+    return streamlog.open("data", runtime=clock.runtime(), **options)
+
+
+def write_archive(archive: Path, start: Callable[[], object]) -> None:
+    """Call `start` in an empty directory and save what it writes. Relative paths keep the archive portable."""
+    previous = os.getcwd()
+    with TemporaryDirectory() as scratch:
+        os.chdir(scratch)
+        try:
+            start()
+        finally:
+            os.chdir(previous)
+        pack(Path(scratch), archive)
+
+
+def extract(archive: Path, directory: Path) -> None:
+    with zipfile.ZipFile(archive) as packed:
+        packed.extractall(directory)
+
+
+def archives(name: str) -> list[Path]:
+    """Return the archives of this name, one for each release that has the feature."""
+    return sorted(Path(__file__).parent.glob(f"*/{name}.zip"))
