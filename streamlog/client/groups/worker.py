@@ -15,7 +15,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from contextvars import ContextVar
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate
@@ -110,6 +110,20 @@ class Run:
         """Make the workers finish their current records, commit and end. Any thread may call this."""
         self.is_stopping = True
 
+    async def give_up(
+        self, record: Record, error: Exception, awaited: tuple[type[Awaitable[Any]], ...]
+    ) -> Exception | None:
+        """Apply `on_error` to a record that has no retries left. Return the error that ends the run, if any."""
+        if self.policy.stops(error):
+            return error
+        if callable(on_error := self.policy.on_error):
+            try:
+                result = on_error(record, error)
+                check_finished("on_error", on_error, await result if isinstance(result, awaited) else result)
+            except Exception as final:
+                return final
+        return None
+
     def member_options(self, options: Mapping[str, Any]) -> list[dict[str, Any]]:
         """Return the consumer options of each worker. Static members get IDs that end in their numbers."""
         own = {**options, "enable_auto_commit": False}
@@ -139,7 +153,8 @@ class _Retry(NamedTuple):
 
     offset: int
     due_ms: int
-    later_delays_ms: Iterator[int]
+    attempts: int
+    """The number of attempts so far."""
 
 
 class _PollEnded(BaseException):
@@ -337,8 +352,7 @@ class Worker:
                     if awaited and isinstance(result, awaited):
                         result = await result
                 except Exception as error:
-                    first = await self._after_error(record, error, run.policy.delays_ms())
-                    result = await self._retry(record, first)
+                    result = await self._retry(record, await self._after_error(record, error, 1))
             if result is not None:
                 self._accept(polled, result)
             times_ns.append(now_ns())
@@ -391,7 +405,7 @@ class Worker:
                 result = self._attempt(self._unmodified(record))
                 return await result if isinstance(result, self.awaited) else result
             except Exception as error:
-                retry = await self._after_error(record, error, retry.later_delays_ms)
+                retry = await self._after_error(record, error, retry.attempts + 1)
         return None
 
     def _unmodified(self, record: Record) -> Record:
@@ -413,36 +427,26 @@ class Worker:
             self._retries[record.topic, record.partition] = retry
             raise _PollEnded
 
-    async def _after_error(self, record: Record, error: Exception, delays_ms: Iterator[int]) -> _Retry | None:
+    async def _after_error(self, record: Record, error: Exception, attempts: int) -> _Retry | None:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""
-        delay_ms = next(delays_ms, None)
+        delay_ms = self._run.policy.retry_delay_ms(error, attempts)
         if delay_ms is None:
             await self._give_up(record, error)
             return None
         message = "%s failed and will be retried in %g s: %s"
-        self._run.log.warn("retries", message, _place_of(record), delay_ms / 1000, describe_error(error))
-        retry = _Retry(record.offset, self._now_ms() + delay_ms, delays_ms)
+        self._run.log.warn(
+            "retries", message, describe_record(record), delay_ms / 1000, describe_error(error)
+        )
+        retry = _Retry(record.offset, self._now_ms() + delay_ms, attempts)
         self._end_poll_if_due(record, retry)
         return retry
 
     async def _give_up(self, record: Record, error: Exception) -> None:
-        """Apply `on_error` to a record that has no retries left, and write its dead letter.
-
-        Raises:
-            _Failed: The run must end.
-        """
+        """Skip a record that has no retries left or write its dead letter. Raise _Failed if the run must end."""
         run, policy = self._run, self._run.policy
-        if policy.raises(error):
-            raise _Failed(error)
-        if callable(policy.on_error):
-            try:
-                result = policy.on_error(record, error)
-                if isinstance(result, self.awaited):
-                    result = await result
-                check_finished("on_error", policy.on_error, result)
-            except Exception as final:
-                raise _Failed(final) from None
-        place, reason = _place_of(record), describe_error(error)
+        if (failure := await run.give_up(record, error, self.awaited)) is not None:
+            raise _Failed(failure)
+        place, reason = describe_record(record), describe_error(error)
         if run.letters is not None:
             await self._write_letter(run.letters, record, error)
             run.log.warn("dead letters", "%s failed and goes to %r: %s", place, run.letters.topic, reason)
@@ -516,5 +520,5 @@ def _first_offsets(records: list[Record]) -> dict[tuple[str, int], int]:
     return {(record.topic, record.partition): record.offset for record in reversed(records)}
 
 
-def _place_of(record: Record) -> str:
+def describe_record(record: Record) -> str:
     return f"record {record.offset} of {record.topic}-{record.partition}"

@@ -161,31 +161,25 @@ class QueueWorker:
         return ACCEPT, 0, None, None
 
     async def _after_error(self, job: Job, error: Exception) -> _Attempt:
-        policy = self._run.policy
         if self._run.is_cancelled:
             return RETURN, 0, None, error
-        if job.delivery_count >= min(
-            policy.retries + 1, self._engine.membership.group_config.delivery_count_limit
+        delay_ms = self._run.policy.retry_delay_ms(error, job.delivery_count)
+        if (
+            delay_ms is None
+            or job.delivery_count >= self._engine.membership.group_config.delivery_count_limit
         ):
             return await self._give_up(job, error)
-        delay_ms = policy.delay_ms(job.delivery_count)
         message = "%s failed and will be retried in %g s: %s"
         self._run.log.warn("retries", message, describe_job(job), delay_ms / 1000, describe_error(error))
         return RELEASE, delay_ms, error, None
 
     async def _give_up(self, job: Job, error: Exception) -> _Attempt:
         """Apply `on_error` to a job without attempts left. If that ends the run, the job stays in the queue."""
-        policy = self._run.policy
-        if policy.raises(error):
-            return RETURN, 0, None, error
-        if callable(policy.on_error):
-            try:
-                result = policy.on_error(job, error)
-                if isinstance(result, self.awaited):
-                    result = await result
-                check_finished("on_error", policy.on_error, result)
-            except BaseException as failure:
-                return RETURN, 0, None, failure
+        try:
+            if (final := await self._run.give_up(job, error, self.awaited)) is not None:
+                return RETURN, 0, None, final
+        except BaseException as failure:
+            return RETURN, 0, None, failure
         if self._engine.membership.group_config.dead_letters is None:
             message = "%s failed and will not be retried: %s"
             self._run.log.warn("skipped jobs", message, describe_job(job), describe_error(error))

@@ -36,13 +36,6 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     tasks_max: int = 1
     """The number of threads that read a partitioned source, across all workers."""
 
-    @property
-    def tolerates(self) -> bool:
-        """Whether the connector skips rejected records instead of failing."""
-        if self.errors_tolerance is None:
-            return self.errors_deadletterqueue_topic_name is not None
-        return self.errors_tolerance == "all"
-
 
 def parsed(name: str, given: dict[str, Any]) -> Options:
     """Validate the options of connector `name`. Raise `ConfigError` if one is unknown or invalid."""

@@ -17,7 +17,17 @@ import msgspec
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import VALUE_LEFT_OUT, LetterTopic, headers_about
-from streamlog.errors import RecordTooLargeError
+from streamlog.client.groups.error_policy import ErrorPolicy
+from streamlog.config.option_rules import INT32_MAX
+from streamlog.errors import (
+    CommitFailedError,
+    DeliveryError,
+    DiskFullError,
+    RecordTooLargeError,
+    StreamlogError,
+    StreamlogTimeoutError,
+    TransactionAbortableError,
+)
 from streamlog.errors.redacting import describe_error
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime.limited_log import LimitedLog
@@ -31,6 +41,7 @@ if TYPE_CHECKING:
 TRANSFORMATION: Final = "TRANSFORMATION"
 PUT: Final = "TASK_PUT"
 PRODUCE: Final = "TASK_PRODUCE"
+RETRY_MS: Final = 300
 
 Refusal = tuple[Record, Exception]
 
@@ -61,6 +72,17 @@ class Refusals:
         self.log = LimitedLog("streamlog.connectors", f"connector {name}", runtime_of(cluster).clock)
         topic = options.errors_deadletterqueue_topic_name
         self._letters = None if topic is None else LetterTopic(cluster, topic)
+        self.policy = ErrorPolicy(
+            "skip" if options.errors_tolerance == "all" else "raise",
+            INT32_MAX,
+            min(RETRY_MS, options.errors_retry_delay_max_ms) / 1000,
+            None if options.errors_tolerance == "none" else topic,
+            backoff_ms_max=options.errors_retry_delay_max_ms,
+            retry_timeout_ms=options.errors_retry_timeout,
+            may_retry=_is_retriable,
+            may_skip=lambda error: True,
+        )
+        """A call that raises is retried or fails the connector. Only rejected records can be skipped."""
 
     @property
     def is_passthrough(self) -> bool:
@@ -70,7 +92,7 @@ class Refusals:
     @property
     def has_policy(self) -> bool:
         """Whether the user has chosen what happens to rejected records."""
-        return self._options.tolerates or self._options.errors_tolerance is not None
+        return self._letters is not None or self._options.errors_tolerance is not None
 
     def changed(self, records: list[Record], refused: list[Refusal]) -> Iterator[tuple[Record, Record]]:
         """Apply the predicate and transform, and yield `(result, original)` pairs.
@@ -96,7 +118,7 @@ class Refusals:
 
     def check(self, refused: list[Refusal], stage: str) -> None:
         """Raise `RefusedRecordError` for the first rejected record, unless errors are tolerated."""
-        if refused and not self._options.tolerates:
+        if refused and self.policy.stops(refused[0][1]):
             record, error = refused[0]
             where = f"{record.topic}-{record.partition}@{record.offset}" if record.offset >= 0 else "a record"
             raise RefusedRecordError(
@@ -145,6 +167,22 @@ class Refusals:
 
 class RefusedRecordError(Exception):
     """A record was rejected, and the connector is not configured to skip it."""
+
+
+_PERMANENT: Final = (
+    *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, MemoryError, NameError),
+    *(RuntimeError, SyntaxError, TypeError, ValueError, Refused, RefusedRecordError),
+)
+"""Errors that a retry cannot fix. The errors of network and database libraries are not among them."""
+_TRANSIENT: Final = (
+    *(CommitFailedError, DeliveryError, DiskFullError, StreamlogTimeoutError, TransactionAbortableError),
+)
+
+
+def _is_retriable(error: Exception) -> bool:
+    if isinstance(error, StreamlogError):
+        return error.retriable or isinstance(error, _TRANSIENT)
+    return not isinstance(error, _PERMANENT)
 
 
 def _in_place_of(record: Record, made: Record) -> Record:

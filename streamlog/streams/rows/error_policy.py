@@ -1,9 +1,4 @@
-"""Error handling for records that cannot be decoded or that make a function raise.
-
-    on_error "raise"    fail without committing the batch, and name the record in the error (the default)
-             "skip"     skip the record and count it
-             callable   call it with the record and the exception, then skip the record unless it raises
-    dead_letters        also write the original record to this topic, with headers that describe the error
+"""Apply the failure policy to records that cannot be decoded or that make a function raise.
 
 If a step processes many records in one call and cannot tell which of them failed, the engine retries with
 smaller batches until a single record fails.
@@ -16,8 +11,11 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import LetterTopic
+from streamlog.client.groups.error_policy import ErrorPolicy
+from streamlog.client.groups.error_policy import check_on_error as check_on_error
 from streamlog.client.groups.resent_copies import original_of
-from streamlog.errors import ConfigError, SerializationError, StreamProcessingError
+from streamlog.client.groups.worker import describe_record
+from streamlog.errors import SerializationError, StreamProcessingError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
@@ -36,7 +34,6 @@ if TYPE_CHECKING:
 _HEADER_PREFIX: Final = "__streams.errors."
 """The prefix of the error headers. If a record fails again, they are replaced."""
 _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
-_ALLOWED: Final = "'raise', 'skip' or a callable (record, exception)"
 
 
 class Faults:
@@ -47,7 +44,7 @@ class Faults:
     ) -> None:
         self._cluster, self.application = cluster, application
         self.log = LimitedLog("streamlog.streams", f"application {application!r}", runtime_of(cluster).clock)
-        self._on_error = on_error
+        self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
         self.dead_letters = dead_letters
         self._letter_topic = None if dead_letters is None else LetterTopic(cluster, dead_letters)
         self.letters: list[Record] = []
@@ -83,34 +80,17 @@ class Faults:
         Raises:
             StreamProcessingError: The policy is `"raise"`. Exceptions from an `on_error` callable propagate.
         """
-        if not is_fault_of_record(error):
-            raise error
-        if self._on_error == "raise" and self.dead_letters is None:
-            hint = ""
-            if isinstance(error, (AttributeError, TypeError)) and _ON_BYTES.search(str(error)):
-                hint = (
-                    ". Values are bytes unless a format is given, as in "
-                    f"app.stream({partition.topic!r}, value='json')"
-                )
-            elif isinstance(error, (AttributeError, TypeError, SerializationError)) and "coroutine" in str(
-                error
-            ):
-                hint = ". A function returned a coroutine that was not awaited; declare it with `async def`"
+        if self._stops(error):
             raise StreamProcessingError(
-                f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}{hint}; "
-                "to skip such records, set on_error='skip' or dead_letters='topic'",
+                f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
+                + self._advice(error, partition.topic),
                 topic=partition.topic,
                 partition=partition.partition,
                 offset=offset,
                 step=step,
             ) from error
         record = self._record(partition, offset)
-        if callable(self._on_error):
-            resolved(self._on_error(record, error))
-        self.skipped += 1
-        self._log_skipped(
-            f"record {offset} of {partition}", step, error, self.dead_letters if has_letter else None
-        )
+        self._skip(record, error, step, self.dead_letters if has_letter else None)
         if self._letter_topic is not None and has_letter:
             about = [
                 ("topic", partition.topic),
@@ -126,21 +106,41 @@ class Faults:
 
     def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
         """Apply the error policy to a failed timer. A callable gets a record with no topic."""
+        if self._stops(error):
+            message = self._tick_failure(partition, now_ms, step, f"{type(error).__name__}: {error}")
+            raise StreamProcessingError(message, partition=partition, step=step) from error
+        self._skip(Record("", partition, NO_OFFSET, now_ms, None, None), error, step, None)
+
+    def _stops(self, error: Exception) -> bool:
+        """Return whether the run ends. An error that is not the record's fault is raised as it is."""
         if not is_fault_of_record(error):
             raise error
-        if self._on_error == "raise" and self.dead_letters is None:
-            raise StreamProcessingError(
-                f"timer {step} failed at {now_ms} ms, in partition {partition}: {type(error).__name__}: {error}; "
-                "to ignore such failures, set on_error='skip'",
-                partition=partition,
-                step=step,
-            ) from error
-        if callable(self._on_error):
-            resolved(self._on_error(Record("", partition, NO_OFFSET, now_ms, None, None), error))
-        self.skipped += 1
-        self._log_skipped(f"a timer of partition {partition}", step, error, None)
+        return self._policy.stops(error)
 
-    def _log_skipped(self, what: str, step: str, error: Exception, topic: str | None) -> None:
+    def _advice(self, error: Exception, topic: str) -> str:
+        """Return the end of the message for a record that ends the run."""
+        hint = ""
+        if isinstance(error, (AttributeError, TypeError)) and _ON_BYTES.search(str(error)):
+            hint = f". Values are bytes unless a format is given, as in app.stream({topic!r}, value='json')"
+        elif isinstance(error, (AttributeError, TypeError, SerializationError)) and "coroutine" in str(error):
+            hint = ". A function returned a coroutine that was not awaited; declare it with `async def`"
+        return f"{hint}; to skip such records, set on_error='skip' or dead_letters='topic'"
+
+    def _tick_failure(self, partition: int, now_ms: int, step: str, reason: str) -> str:
+        return (
+            f"timer {step} failed at {now_ms} ms, in partition {partition}: {reason}; "
+            "to ignore such failures, set on_error='skip'"
+        )
+
+    def _skip(self, record: Record, error: Exception, step: str, topic: str | None) -> None:
+        if callable(self._policy.on_error):
+            resolved(self._policy.on_error(record, error))
+        self.skipped += 1
+        self._report_skipped(record, error, step, topic)
+
+    def _report_skipped(self, record: Record, error: Exception, step: str, topic: str | None) -> None:
+        """Report a record that is skipped, before its letter is written to `topic`. A timer's has no topic."""
+        what = describe_record(record) if record.topic else f"a timer of partition {record.partition}"
         outcome = "is skipped" if topic is None else f"goes to {topic!r}"
         self.log.warn(
             "skipped records", "%s failed in %s and %s: %s", what, step, outcome, describe_error(error)
@@ -172,19 +172,3 @@ class Faults:
         """Read the original record, including its headers."""
         found = self._cluster.topic(partition.topic)[partition.partition].read(offset, 1)
         return original_of(found[0])
-
-
-def check_on_error(on_error: object) -> None:
-    """Raise `ConfigError` unless `on_error` is a valid policy."""
-    if on_error not in ("raise", "skip") and not callable(on_error):
-        hint = (
-            f"; to write failed records to a topic, use dead_letters={on_error!r}"
-            if isinstance(on_error, str)
-            else ""
-        )
-        raise ConfigError(
-            f"on_error={on_error!r}: expected {_ALLOWED}{hint}",
-            option="on_error",
-            value=repr(on_error),
-            allowed=_ALLOWED,
-        )

@@ -240,4 +240,5 @@ def test_invalid_arguments_are_rejected(opened, options):
     [(0.1, [100, 200, 400]), ("20s", [20_000, 40_000, 60_000]), (timedelta(minutes=2), [120_000] * 3)],
 )
 def test_backoff_doubles_up_to_a_minute(backoff, delays_ms):
-    assert list(ErrorPolicy("raise", 3, backoff).delays_ms()) == delays_ms
+    policy = ErrorPolicy("raise", 3, backoff)
+    assert [policy.retry_delay_ms(OSError(), attempts) for attempts in (1, 2, 3, 4)] == [*delays_ms, None]

@@ -18,9 +18,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.client.groups.error_policy import ErrorPolicy
+from streamlog.client.groups.worker import describe_record
 from streamlog.core.cluster.topic_changes import validate_topic_name
-from streamlog.errors import InvalidTopicError, SerializationError, StreamProcessingError
-from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors import InvalidTopicError, SerializationError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
@@ -34,7 +35,7 @@ from streamlog.streams.running.topics import OUTPUT
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.record import TopicPartition
+    from streamlog.record import Record
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
     from streamlog.streams.tasks.task import OutputRecords
 
@@ -45,21 +46,23 @@ RECORD_OVERHEAD_BYTES: Final = 100
 _MARK: Final = "_streamlog_raised_by_function"
 
 
-class ErrorPolicy(NamedTuple):
+class ErrorOptions(NamedTuple):
     """The values of the options, with None for those that were omitted."""
 
     on_error: str | None = None
     dead_letters: str | None = None
 
 
-def split_policy(text: str, node: syntax.Node, options: syntax.Options) -> tuple[ErrorPolicy, syntax.Options]:
+def split_policy(
+    text: str, node: syntax.Node, options: syntax.Options
+) -> tuple[ErrorOptions, syntax.Options]:
     """Separate the error policy from the other options of a WITH clause.
 
     Raises:
         SqlError: An option of the policy is invalid.
     """
     given = [(name, value) for name, value in options if name in OPTIONS]
-    policy = ErrorPolicy(**dict(given))
+    policy = ErrorOptions(**dict(given))
     if isinstance(policy.on_error, str):
         policy = policy._replace(on_error=policy.on_error.lower())
     problem = "on_error or dead_letters is given twice" if len(given) > len(dict(given)) else _problem(policy)
@@ -68,7 +71,7 @@ def split_policy(text: str, node: syntax.Node, options: syntax.Options) -> tuple
     return policy, tuple(option for option in options if option[0] not in OPTIONS)
 
 
-def _problem(policy: ErrorPolicy) -> str | None:
+def _problem(policy: ErrorOptions) -> str | None:
     if policy.on_error not in (None, "raise", "skip"):
         return f"invalid on_error={policy.on_error!r}: expected 'raise' or 'skip'"
     if policy.dead_letters is None:
@@ -151,14 +154,13 @@ class QueryFaults(Faults):
             inputs: The topics that the query reads.
             on_commit: Receives the counts of each committed batch that had problems.
         """
-        super().__init__(
-            cluster,
-            "" if entry is None else entry.name,
-            "skip",
-            None if entry is None else dead_letters_of(entry),
-        )
+        name, topic = ("", None) if entry is None else (entry.name, dead_letters_of(entry))
+        super().__init__(cluster, name, "skip", topic)
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
-        self._policy = ErrorPolicy() if entry is None else ErrorPolicy(entry.on_error, entry.dead_letters)
+        if entry is None or (entry.on_error is None and entry.dead_letters is None):
+            self._policy = ErrorPolicy("skip", may_skip=lambda error: not _is_from_function(error))
+        elif entry.on_error == "raise":
+            self._policy = ErrorPolicy("raise")
         self._skipped: Problems = {}
         self._has_skipped = False
         self.nulls: Problems = {}
@@ -197,59 +199,25 @@ class QueryFaults(Faults):
     def miss(self, count: int) -> None:
         self._on_commit(QueryStatus(skipped={MISSED: Problem(count, "the result lacks them", None)}))
 
-    def _log_skipped(self, what: str, step: str, error: Exception, topic: str | None) -> None:
-        """Do nothing. A query logs its first skipped record, and counts the others in its status."""
+    def _advice(self, error: Exception, topic: str) -> str:
+        if self._entry is None:
+            return ""
+        resume = f"RESUME {self._entry.name} WITH (on_error='skip')"
+        return f"; to skip such records, run {resume} or WITH (dead_letters='topic')"
 
-    def _stops(self, error: Exception) -> bool:
-        return self._policy.on_error == "raise" or (
-            self._policy == ErrorPolicy() and _is_from_function(error)
-        )
+    def _tick_failure(self, partition: int, now_ms: int, step: str, reason: str) -> str:
+        return f"a result of partition {partition} failed in {step}: {reason}"
 
-    def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
-        """Apply the policy to a result that a watermark released. It has no record, and so no dead letter."""
-        if not is_fault_of_record(error):
-            raise error
-        if self._stops(error):
-            message = f"a result of partition {partition} failed in {step}: {type(error).__name__}: {error}"
-            raise StreamProcessingError(message, partition=partition, step=step) from error
-        self.skipped += 1
-        problem = Problem(1, summary(error), None)
-        self._skipped = combined(self._skipped, {DROPPED: problem})
-
-    def judge(
-        self, partition: TopicPartition, offset: int, error: Exception, step: str, has_letter: bool = True
-    ) -> None:
-        if not is_fault_of_record(error):
-            raise error
-        if self._stops(error):
-            message = f"record {offset} of {partition} failed in {step}: {type(error).__name__}: {error}"
-            if self._entry is not None:
-                resume = f"RESUME {self._entry.name} WITH (on_error='skip')"
-                message += f"; to skip such records, run {resume} or WITH (dead_letters='topic')"
-            raise StreamProcessingError(
-                message,
-                topic=partition.topic,
-                partition=partition.partition,
-                offset=offset,
-                step=step,
-            ) from error
-        if self._entry is not None and not self._has_skipped:
-            self._prepare(self._entry.name, partition, offset, error)
-        super().judge(partition, offset, error, step, has_letter)
-        problem = Problem(1, summary(error), (partition.topic, partition.partition, offset))
-        self._skipped = combined(self._skipped, {self.dead_letters or DROPPED: problem})
-
-    def _prepare(self, name: str, partition: TopicPartition, offset: int, error: Exception) -> None:
-        """Create the dead-letter topic and log a warning. Called for the first skipped record of a run."""
-        topic = self.dead_letters
-        if topic is not None and topic not in self._cluster.topics:
-            DerivedTopics(self._cluster, self._inputs).create(topic, 1, OUTPUT)
-        Logger("streamlog.sql").log(
-            WARNING,
-            "query %s skips record %d of %s: %s. SHOW QUERIES EXTENDED counts such records",
-            name,
-            offset,
-            partition,
-            summary(error),
-        )
-        self._has_skipped = True
+    def _report_skipped(self, record: Record, error: Exception, step: str, topic: str | None) -> None:
+        """Count a skipped record. For the first of a run, also create the dead-letter topic and log a warning."""
+        place = (record.topic, record.partition, record.offset) if record.topic else None
+        if place is not None and self._entry is not None and not self._has_skipped:
+            if self.dead_letters is not None and self.dead_letters not in self._cluster.topics:
+                DerivedTopics(self._cluster, self._inputs).create(self.dead_letters, 1, OUTPUT)
+            message = "query %s skips %s: %s. SHOW QUERIES EXTENDED counts such records"
+            Logger("streamlog.sql").log(
+                WARNING, message, self._entry.name, describe_record(record), summary(error)
+            )
+            self._has_skipped = True
+        kind = DROPPED if place is None else self.dead_letters or DROPPED
+        self._skipped = combined(self._skipped, {kind: Problem(1, summary(error), place)})
