@@ -35,6 +35,7 @@ from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, note_outdated, noting_outdated, with_semantics
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
+from streamlog.streams.hooks import Hooks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -271,10 +272,10 @@ class Planner:
                 self.application(entry)
         return effects
 
-    def application(self, entry: CatalogueEntry) -> Streams:
+    def application(self, entry: CatalogueEntry, hooks: Hooks | None = None) -> Streams:
         """Build the application for the query of a catalogue entry."""
         return self.query(entry).application(
-            self._cluster, entry.name, self._target(entry), inserts=entry.into is not None
+            self._cluster, entry.name, self._target(entry), inserts=entry.into is not None, hooks=hooks
         )
 
     def reset(self, entry: CatalogueEntry) -> None:

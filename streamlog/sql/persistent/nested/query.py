@@ -34,7 +34,8 @@ from streamlog.sql.persistent.nested.relations import (
 )
 from streamlog.sql.persistent.nested.translator import QueryTranslator
 from streamlog.sql.typedefs import Fingerprint, Parameters
-from streamlog.streams.app import Streams
+from streamlog.streams.app import HookedStreams, Streams
+from streamlog.streams.hooks import Hooks
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -154,10 +155,11 @@ class NestedQuery:
         *,
         inserts: bool = False,
         exactly_once: bool = True,
+        hooks: Hooks | None = None,
     ) -> Streams:
         """Build the `streams` application that runs the query. See `SimpleQuery.application`."""
         target = target.bound(cluster)
-        app = Streams(cluster, name, exactly_once=exactly_once)
+        app = HookedStreams(cluster, name, hooks, exactly_once)
         flow = FlowBuilder(app, self._step, self.query.grace_ms, self._windowed).build(
             self._relation, self._used
         )

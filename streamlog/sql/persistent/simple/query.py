@@ -43,7 +43,8 @@ from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
 from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups
 from streamlog.sql.semantics import FOURTH_SEMANTICS, SECOND_SEMANTICS
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.app import Streams
+from streamlog.streams.app import HookedStreams, Streams
+from streamlog.streams.hooks import Hooks
 from streamlog.streams.steps.processor import batches
 from streamlog.streams.table import Table as StreamsTable
 
@@ -302,6 +303,7 @@ class SimpleQuery:
         *,
         inserts: bool = False,
         exactly_once: bool = True,
+        hooks: Hooks | None = None,
     ) -> Streams:
         """Build the `streams` application that runs the query.
 
@@ -313,13 +315,14 @@ class SimpleQuery:
                 then built from the result columns. Otherwise the target has the query's column names, and the
                 records already carry its key columns in their keys.
             exactly_once: Whether to process records in transactions.
+            hooks: The rules and callbacks of the worker that will run the application.
 
         Raises:
             SqlError: The query uses an unsupported join or an invalid window.
         """
         target = target.bound(cluster)
         plan, query = self.plan, self.query
-        app = Streams(cluster, name, exactly_once=exactly_once)
+        app = HookedStreams(cluster, name, hooks, exactly_once)
         is_by_key = plan.is_grouped and self._is_by_key(cluster)
         names = self._names
         if is_by_key:
