@@ -33,7 +33,7 @@ from streamlog.connectors.running.options import Options, parsed
 from streamlog.connectors.running.positions import check_positions_topic, keep_paused, paused_connectors
 from streamlog.connectors.running.requests import ask_workers, handle_requests
 from streamlog.connectors.running.resending import resend
-from streamlog.connectors.running.sink_connector import Sink, SinkConnector
+from streamlog.connectors.running.sink_connector import SinkConnector
 from streamlog.connectors.running.source_connector import SourceConnector
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
@@ -149,7 +149,7 @@ class Worker:
         kind = SharedSourceConnector if is_partitioned else SourceConnector
         self._add(kind(self._cluster, name, checked, source, to))
 
-    def sink(self, name: str, sink: Sink, topics: str | Iterable[str], **options: Any) -> None:
+    def sink(self, name: str, sink: Any, topics: str | Iterable[str], **options: Any) -> None:
         """Add and start a connector that copies from topics into a sink.
 
         Args:

@@ -23,6 +23,7 @@ from streamlog.connectors.files.lake_sink import Encoded, LakeSink
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
 from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath, local_path, open_binary, open_text
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
@@ -85,9 +86,10 @@ class _WholeFiles:
         return {"": content}, {}
 
 
-class FileSink:
+class FileSink(Sink):
     """A sink that appends records to a file and stores their offsets in a sidecar file."""
 
+    keeps_positions = True
     records_max = 10_000
     """The batch size. Each batch costs three fsync calls."""
 
@@ -97,7 +99,6 @@ class FileSink:
         self._encode = encode
 
     def positions(self) -> Mapping[str, int]:
-        """Return the next offset for each partition."""
         return self._output.positions()
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:

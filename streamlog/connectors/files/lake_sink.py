@@ -31,7 +31,7 @@ import msgspec
 
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.sink_connector import BatchLimits
+from streamlog.connectors.running.sink import BatchLimits, Sink
 from streamlog.record import Record
 from streamlog.runtime import WARNING, Logger
 
@@ -92,8 +92,10 @@ class Progress(msgspec.Struct, frozen=True):
     columns: dict[str, str] = {}
 
 
-class LakeSink:
+class LakeSink(Sink):
     """A sink that writes each batch to new files and stores the offsets alongside them."""
+
+    keeps_positions = True
 
     def __init__(self, store: Store, format: Format, batch_limits: BatchLimits = FILES) -> None:
         self.batch_limits = batch_limits
@@ -110,7 +112,6 @@ class LakeSink:
         """The columns of each topic that could not be widened."""
 
     def positions(self) -> Mapping[str, int]:
-        """Return the next offset for each partition."""
         self._progress, self._columns = {}, {}
         for name in self._store.names(POSITIONS):
             progress = self._read(name)
@@ -118,11 +119,6 @@ class LakeSink:
         return {place: progress.offset for place, progress in self._progress.items()}
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write files, then store the offsets.
-
-        Raises:
-            Refused: Some records were rejected. Nothing has been written.
-        """
         if self._typed:
             for name in self._store.names(POSITIONS):  # another worker may have widened a column
                 self._merge_columns(self._read(name))

@@ -51,7 +51,7 @@ from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
 from streamlog.connectors.running.refusals import Refused
 from streamlog.connectors.running.schema_headers import ValueSchema, key_versions, value_schema
-from streamlog.connectors.running.sink_connector import BatchLimits
+from streamlog.connectors.running.sink import BatchLimits
 from streamlog.errors import ConfigError
 from streamlog.files import FilePath
 from streamlog.files.column_types import ColumnTypes, types_of

@@ -17,12 +17,10 @@ Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combine
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from functools import cached_property
 from operator import attrgetter, is_not
-from typing import TYPE_CHECKING, Any, Final, Protocol
-
-import msgspec
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
@@ -31,10 +29,10 @@ from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
-from streamlog.client.groups.worker import check_finished
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
+from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
 
@@ -51,10 +49,6 @@ if TYPE_CHECKING:
 CONVERSION: Final = "VALUE_CONVERTER"
 """The stage at which a record that does not match its schema is rejected."""
 POLL_SECONDS: Final = 0.25
-RECORDS_MAX: Final = 2_000
-"""The maximum number of records per call, for sinks that do not define `records_max`."""
-FIRST_RECORDS_MAX: Final = 8
-"""The size of a function's first batch, before its speed is known."""
 KAFKA_CONNECT: Final = "connector-consumer-"
 """The client ID prefix of Kafka Connect's sink consumers. The connector's name and a number follow it."""
 ID_CHARACTERS: Final = 12
@@ -70,56 +64,6 @@ FINISH_MS_MAX: Final = 1_000
 """The time for which a finite run reads on after the ends that its partitions had."""
 
 
-class BatchLimits(msgspec.Struct, frozen=True):
-    """A sink's batch size. A batch is delivered when any limit is reached, or at the end of the input."""
-
-    records_max: int
-    bytes_max: int
-    ms_max: int
-
-
-class KeepsPositions(Protocol):
-    """A sink that stores its positions in the target system, together with the records."""
-
-    def positions(self) -> Mapping[str, int]:
-        """Return the next offset for each position key."""
-
-    def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write the records and positions atomically.
-
-        If this raises `Refused`, it must write nothing. It is then called again without the rejected records.
-        """
-
-
-class WaitsForRecords(KeepsPositions, Protocol):
-    """A sink whose records may depend on later ones, such as a row that precedes the row it references."""
-
-    def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
-        """Like `write`, but write nothing and return False if later records might complete the batch."""
-
-
-class ChecksWrittenRecords(KeepsPositions, Protocol):
-    """A sink that may need to learn something from the records that an earlier release has written."""
-
-    def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
-        """Follow each call of `positions`. The batches are read on demand; `None` represents deleted records."""
-
-
-class KnowsPlaces(Protocol):
-    """A sink that names its output after the origin of the records."""
-
-    def write_from(self, records: list[Record], places: list[str]) -> None:
-        """Write records.
-
-        Args:
-            records: The records to write.
-            places: For each record, a string that identifies its topic and partition, unique across clusters.
-        """
-
-
-Sink = Callable[[list[Record]], object] | KeepsPositions | KnowsPlaces
-
-
 class SinkConnector(Connector):
     """A connector that copies from topics into a sink."""
 
@@ -127,13 +71,10 @@ class SinkConnector(Connector):
 
     def __init__(self, cluster: Cluster, name: str, options: Options, sink: Any, topics: list[str]) -> None:
         super().__init__(cluster, name, options, sink, topics)
-        self._sink = sink
-        self._keeps_positions = hasattr(sink, "positions")
-        self._records_max = options.max_poll_records or getattr(sink, "records_max", RECORDS_MAX)
+        self._sink = sink if isinstance(sink, Sink) else CustomSink(sink)
         self._consumer: Consumer | None = None
         self._group_id = SINK_PREFIX + name
         self._history = OffsetHistory(cluster, self._group_id)
-        self._batch_limits: BatchLimits = getattr(sink, "batch_limits", BatchLimits(1, 1, 0))
         self._batch: list[Record] = []
         self._batch_bytes = 0
         self._batch_since_ms = 0
@@ -156,8 +97,8 @@ class SinkConnector(Connector):
         moved = self._group().reset_offsets("earliest" if offsets is None else offsets)
         self._refused.clear()
         self._sent_letters.clear()
-        if self._keeps_positions:
-            with self._using_sink():
+        if self._sink.keeps_positions:
+            with closing(self._sink):
                 self._sink.positions()
                 self._sink.write([], {self._place(tp): offset for tp, offset in moved.items()})
 
@@ -166,13 +107,6 @@ class SinkConnector(Connector):
         consumer = self._consumer
         if consumer is not None:
             consumer.wakeup()
-
-    def _using_sink(self) -> ExitStack:
-        """Return a context manager that closes the sink on exit."""
-        stack, close = ExitStack(), getattr(self._sink, "close", None)
-        if close is not None:
-            stack.callback(close)
-        return stack
 
     def _group(self) -> ConsumerGroup:
         return self.cluster.consumer_group(self._group_id, self.topics)
@@ -195,8 +129,8 @@ class SinkConnector(Connector):
 
     def _work(self) -> None:
         TOPICS_READ.set(tuple(self.topics))
-        with self._using_sink() as stack:
-            if not self._keeps_positions:
+        with closing(self._sink), ExitStack() as stack:
+            if not self._sink.keeps_positions:
                 self._history.check(self.topics)
                 stack.callback(self._history.save)
             letters = None
@@ -208,7 +142,9 @@ class SinkConnector(Connector):
                     isolation_level="read_committed",
                     auto_offset_reset="earliest",
                     max_poll_interval_ms=WRITE_MS_MAX,
-                    on_assigned=self._seek_to_stored if self._keeps_positions else self._discard_buffered,
+                    on_assigned=self._seek_to_stored
+                    if self._sink.keeps_positions
+                    else self._discard_buffered,
                     on_revoked=self._discard_buffered,
                 )
             )
@@ -226,26 +162,28 @@ class SinkConnector(Connector):
 
     def _copy(self, consumer: Consumer, letters: Producer | None) -> None:
         self._batch, missed = [], self.missed
-        pacing = Pacing(consumer.config, self._records_max, has_fixed_cost=True)
-        if not any(hasattr(self._sink, name) for name in ("records_max", "batch_limits", "reads")):
-            pacing.size = min(pacing.size, FIRST_RECORDS_MAX)
+        records_max = self._options.max_poll_records or self._sink.records_max
+        pacing = Pacing(consumer.config, records_max, has_fixed_cost=True)
+        pacing.size = min(pacing.size, self._sink.first_records_max or records_max)
         finish = _Finish(consumer, self._runtime.clock.monotonic_ms)
         while self.should_continue():
             is_last_poll = self.is_ending
             is_overdue = is_last_poll and finish.is_overdue()
-            found = [] if is_overdue else consumer.poll(POLL_SECONDS, max_records=pacing.size)
+            polled = [] if is_overdue else consumer.poll(POLL_SECONDS, max_records=pacing.size)
             self.missed += engine_of(consumer).gaps.take_count()
             if self._has_new_members:
                 self._check_members()
-            is_at_end = is_overdue or (not found and is_last_poll and self._is_at_end(consumer))
-            records = self._collect(found, is_at_end)
+            is_at_end = is_overdue or (not polled and is_last_poll and self._is_at_end(consumer))
+            records = self._collect(polled, is_at_end)
             may_wait = not is_at_end and self._may_wait(consumer, records)
-            if may_wait and len(records) < 2 * self._held and not (found and self._is_at_end(consumer)):
+            if may_wait and len(records) < 2 * self._held and not (polled and self._is_at_end(consumer)):
                 self._batch = records  # retry only when it has doubled, so that the cost stays linear
                 continue
             if not records:
                 if not self._batch and engine_of(consumer).commits.has_moved:
-                    if self._keeps_positions and self.missed > missed:  # or the next start reports it again
+                    if (
+                        self._sink.keeps_positions and self.missed > missed
+                    ):  # or the next start reports it again
                         missed = self.missed
                         self._sink.write(
                             [], {self._place(tp): consumer.position(tp) for tp in consumer.assignment}
@@ -263,7 +201,7 @@ class SinkConnector(Connector):
 
     def _commit(self, consumer: Consumer) -> None:
         consumer.commit()
-        if not self._keeps_positions:
+        if not self._sink.keeps_positions:
             self._history.on_commit()
 
     def _deliver(
@@ -278,14 +216,14 @@ class SinkConnector(Connector):
 
         A retry passes the same batch if possible, so that a receiver can recognize it as a duplicate.
         """
-        self._is_retryable, now_us = not self._keeps_positions, self._runtime.clock.monotonic_us
+        self._is_retryable, now_us = not self._sink.keeps_positions, self._runtime.clock.monotonic_us
         while True:
             try:
                 started_us = now_us()
                 if not self._write(records, letters, may_wait):
                     self._batch, self._held = records, len(records)
                     return
-                if not hasattr(self._sink, "batch_limits"):
+                if self._sink.batch_limits is None:
                     pacing.observe(len(records), now_us() - started_us)
                 self._commit(consumer)
                 break
@@ -301,21 +239,21 @@ class SinkConnector(Connector):
 
     def _may_wait(self, consumer: Consumer, records: list[Record]) -> bool:
         """Return whether the sink may postpone this batch until more records have been read."""
-        if not records or not hasattr(self._sink, "write_if_complete"):
+        if not records or not self._sink.waits_for_records:
             return False
         if len(records) >= HELD_RECORDS_MAX or self._batch_bytes >= HELD_BYTES_MAX:
             return False
         waited_ms = self._runtime.clock.monotonic_ms() - self._batch_since_ms
         return waited_ms < HELD_MS_MAX or not self._is_at_end(consumer)
 
-    def _collect(self, found: list[Record], is_at_end: bool) -> list[Record]:
-        """Buffer `found`. Return the whole buffer if it is ready for the sink, or an empty list if not."""
+    def _collect(self, polled: list[Record], is_at_end: bool) -> list[Record]:
+        """Buffer `polled`. Return the whole buffer if it is ready for the sink, or an empty list if not."""
         now_ms = self._runtime.clock.monotonic_ms()
         if not self._batch:
             self._batch_bytes, self._batch_since_ms, self._held = 0, now_ms, 0
-        self._batch += found
-        limits = self._batch_limits
-        self._batch_bytes += sum(len(record.value or b"") for record in found)
+        self._batch += polled
+        limits = self._sink.batch_limits or BatchLimits(1, 1, 0)
+        self._batch_bytes += sum(len(record.value or b"") for record in polled)
         if not (
             is_at_end
             or len(self._batch) >= limits.records_max
@@ -351,15 +289,12 @@ class SinkConnector(Connector):
             originals = [undecoded[id(record)] for record in originals]
             refused = [(undecoded[id(record)], error) for record, error in refused]
         self._refuse(letters, refused, TRANSFORMATION)
-        if self._keeps_positions:
+        if self._sink.keeps_positions:
             return self._write_with_positions(records, made, originals, letters, may_wait)
         if made:
             try:
-                if hasattr(self._sink, "write_from"):
-                    self._sink.write_from(list(made), self._origins(originals))
-                else:
-                    result = self._sink(list(made))  # the function may modify its argument
-                    check_finished("sink", self._sink, result)
+                places = self._origins(originals) if self._sink.uses_places else []
+                self._sink.write_from(list(made), places)  # a function may modify its argument
             except Refused as error:
                 self._refuse(letters, _with_originals(error, made, originals), PUT)
         return True
@@ -384,7 +319,7 @@ class SinkConnector(Connector):
         self, records: list[Record], refused: list[Refusal]
     ) -> tuple[list[Record], dict[int, Record]]:
         """Convert registered data if the sink reads fields. Also map the `id` of each result to its original."""
-        reads = getattr(self._sink, "reads", None)
+        reads = self._sink.reads
         decoded = originals = records
         if reads in ("json", "columns") and may_have_schemas(self.cluster):
             from streamlog.connectors.running.registered_records import decoded_records
@@ -392,7 +327,7 @@ class SinkConnector(Connector):
             decoded, originals = decoded_records(
                 self.cluster, records, reads, refused, self._key_scales, self._unknown_ids
             )
-        if getattr(self._sink, "stores_keys_as_text", False):
+        if self._sink.stores_keys_as_text:
             decoded = self._key_layouts.aligned(decoded)
         if decoded is originals or not any(map(is_not, decoded, originals)):
             return decoded, {}
@@ -454,8 +389,8 @@ class SinkConnector(Connector):
         until_ms = clock.monotonic_ms() + ms
         while not self.is_stopping and waits() and (left_ms := until_ms - clock.monotonic_ms()) > 0:
             consumer.pause(*consumer.assignment)
-            if found := consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # from newly assigned partitions
-                self._rewind(consumer, found)
+            if polled := consumer.poll(min(left_ms / 1000, POLL_SECONDS)):  # from newly assigned partitions
+                self._rewind(consumer, polled)
         consumer.resume(*consumer.assignment)
 
     def _rewind(self, consumer: Consumer, records: list[Record]) -> None:
@@ -467,10 +402,10 @@ class SinkConnector(Connector):
         self._batch = []
         self._is_retryable = False
         for tp in consumer.assignment:
-            committed = None if self._keeps_positions else consumer.committed(tp)
+            committed = None if self._sink.keeps_positions else consumer.committed(tp)
             if (offset := firsts.get(tp) if committed is None else committed) is not None:
                 consumer.seek(tp, offset)
-        if self._keeps_positions:
+        if self._sink.keeps_positions:
             self._seek_to_stored(list(consumer.assignment))
 
     def _seek_to_stored(self, partitions: list[TopicPartition]) -> None:
@@ -478,8 +413,7 @@ class SinkConnector(Connector):
         assert self._consumer is not None
         self._discard_buffered(partitions)
         stored = dict(self._sink.positions())
-        if hasattr(self._sink, "check_written_records"):
-            self._sink.check_written_records(self.name, self._written_records(dict(stored)))
+        self._sink.check_written_records(self.name, self._written_records(dict(stored)))
         commits = committed_with_metadata(self._group(), partitions)
         if reset := {tp: commit.offset for tp, commit in commits.items() if commit.metadata == RESET}:
             positions = {self._place(tp): offset for tp, offset in reset.items()}
@@ -511,8 +445,10 @@ class SinkConnector(Connector):
                 while consumer.position(tp) < end:
                     if self.is_stopping:
                         raise IllegalStateError(f"connector {self.name!r} was stopped")
-                    found = consumer.poll(POLL_SECONDS, max_records=RECORDS_MAX)
-                    records = records_for(self._group_id, [record for record in found if record.offset < end])
+                    polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
+                    records = records_for(
+                        self._group_id, [record for record in polled if record.offset < end]
+                    )
                     yield [made for made, _ in self.refusals.changed(self._decoded(records, [])[0], [])]
 
     def _is_at_end(self, consumer: Consumer) -> bool:
@@ -559,8 +495,8 @@ def _with_originals(error: Refused, made: list[Record], originals: list[Record])
     by_place = {_place_of(record): record for record in originals}
     refused = []
     for record, why in error.refusals:
-        found = by_id.get(id(record)) or by_place.get(_place_of(record))
-        if found is None:
+        original = by_id.get(id(record)) or by_place.get(_place_of(record))
+        if original is None:
             raise ValueError(f"the sink rejected {record!r}, which was not in its batch") from error
-        refused.append((found, why))
+        refused.append((original, why))
     return refused

@@ -35,6 +35,7 @@ import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.schema_headers import SCHEMA_HEADERS, key_spellings
+from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.servers.http_client import AwayError, HttpClient
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
@@ -176,7 +177,7 @@ def search(
     return SearchSink(client, "" if index == TOPIC_INDEX else index, key_ignore, timestamp)
 
 
-class SearchSink:
+class SearchSink(Sink):
     """A sink that writes records as documents."""
 
     records_max = 5_000
@@ -212,13 +213,6 @@ class SearchSink:
         self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
-        """Write records like `__call__`, with explicit partition identifiers.
-
-        Args:
-            records: The records to write.
-            places: A globally unique partition identifier for each record, which allows several clusters to
-                share an index.
-        """
         refused: list[Refusal] = []
         self._write(records, places, refused)
         if refused:

@@ -29,6 +29,7 @@ from typing import Final
 import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.servers.http_client import AwayError, HttpClient
 from streamlog.errors import ConfigError
 from streamlog.record import Record
@@ -93,7 +94,7 @@ def webhook(
     return WebhookSink(client, method, batch, format == "json")
 
 
-class WebhookSink:
+class WebhookSink(Sink):
     """A sink that sends records in HTTP requests."""
 
     def __init__(self, client: HttpClient, method: str, batch: int, is_json: bool) -> None:
@@ -120,7 +121,6 @@ class WebhookSink:
         self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
-        """Send records like `__call__`. `places` holds a globally unique partition identifier for each."""
         refused: list[Refusal] = []
         keys = [f"{place}-{record.offset}" for record, place in zip(records, places, strict=True)]
         done = set(self._outcomes)  # by an earlier attempt

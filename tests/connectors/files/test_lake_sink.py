@@ -13,7 +13,7 @@ from streamlog import Record, connectors
 from streamlog.connectors.files.file_sink import file
 from streamlog.connectors.files.lake_sink import LakeSink
 from streamlog.connectors.files.stores import Folder
-from streamlog.connectors.running.sink_connector import BatchLimits
+from streamlog.connectors.running.sink import BatchLimits
 from streamlog.testing import Simulation
 from tests.connectors.conftest import run_and_kill
 

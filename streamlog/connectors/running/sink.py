@@ -1,0 +1,82 @@
+"""The interface between a sink connector and its sink, and the adapter for users' functions and objects."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from streamlog.client.groups.worker import check_finished
+from streamlog.record import Record
+
+
+class BatchLimits(msgspec.Struct, frozen=True):
+    """A sink's batch size. A batch is delivered when any limit is reached, or at the end of the input."""
+
+    records_max: int
+    bytes_max: int
+    ms_max: int
+
+
+class Sink:
+    """The base class of sinks. Each write method returns once its records are durable."""
+
+    keeps_positions = False
+    """Whether the sink implements `positions` and `write`. Otherwise it implements `write_from`."""
+    waits_for_records = False
+    """Whether the sink implements `write_if_complete`, because a row may precede the row that it references."""
+    uses_places = True
+    """Whether `write_from` needs its `places` argument. Otherwise it is empty."""
+    reads: str | None = None
+    """The form into which registered data is decoded: `"json"`, `"columns"`, or `None` to leave it as it is."""
+    stores_keys_as_text = False
+    """Whether a registered key needs the same spelling in every version of its schema."""
+    records_max = 2_000
+    """The maximum number of records per poll."""
+    first_records_max: int | None = None
+    """A lower limit for the first poll, if the sink's speed is unknown."""
+    batch_limits: BatchLimits | None = None
+    """The size up to which polled records are buffered, for a sink that writes one file per call."""
+
+    def write_from(self, records: list[Record], places: list[str]) -> None:
+        """Write records. `places` identifies the partition of each one, and is unique across clusters."""
+        raise NotImplementedError
+
+    def positions(self) -> Mapping[str, int]:
+        """Return the next offset for each position key."""
+        raise NotImplementedError
+
+    def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
+        """Write records and positions atomically. After `Refused`, which writes nothing, the rest is retried."""
+        raise NotImplementedError
+
+    def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
+        """Like `write`, but write nothing and return `False` if later records might complete the batch."""
+        raise NotImplementedError
+
+    def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
+        """Inspect the records before `positions`. They are read on demand; `None` represents deleted ones."""
+
+    def close(self) -> None:
+        """Release connections. The sink may be used again."""
+
+
+class CustomSink(Sink):
+    """A user's function or object. Any members of `Sink` that it has replace the defaults."""
+
+    _SIZES = ("records_max", "batch_limits", "reads")
+    _OTHERS = ("stores_keys_as_text", "write_from", "positions", "write", "write_if_complete")
+
+    def __init__(self, sink: Any) -> None:
+        self._function = sink
+        names = (*self._SIZES, *self._OTHERS, "check_written_records", "close")
+        members = {name: getattr(sink, name) for name in names if hasattr(sink, name)}
+        vars(self).update({name: member for name, member in members.items() if member is not None})
+        self.keeps_positions = "positions" in members
+        self.uses_places = "write_from" in members
+        self.waits_for_records = "write_if_complete" in members
+        self.first_records_max = 8 if members.keys().isdisjoint(self._SIZES) else None
+
+    def write_from(self, records: list[Record], places: list[str]) -> None:
+        check_finished("sink", self._function, self._function(records))
