@@ -140,7 +140,7 @@ def checked_names(names: object, option: str = "ignore_warnings") -> frozenset[s
                 allowed="the names of warnings",
                 suggestion=near,
             )
-    return frozenset(given)
+    return frozenset(map(str, given))
 
 
 def ignore(owner: object, names: frozenset[str]) -> None:
