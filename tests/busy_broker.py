@@ -9,7 +9,7 @@ from contextlib import contextmanager
 import pytest
 
 from streamlog import Cluster
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 
 
 @contextmanager

@@ -18,7 +18,7 @@ from benchmarks.harness import (
     run_cell_in_subprocess,
 )
 from benchmarks.suite import BENCHES
-from streamlog.storage.env import NEW_DATA_FILE
+from streamlog.storage.env_files import NEW_DATA_FILE
 
 LMDB_MODES = {(True, True): "full", (True, False): "normal", (False, False): "off"}
 SQLITE_MODES = {2: "full", 1: "normal", 0: "off"}

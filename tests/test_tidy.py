@@ -35,7 +35,10 @@ IMPORT_ONLY_IN = {
         ],
         "use runtime.Logger, because an application's log filter may raise",
     ),
-    "lmdb": (["storage/env.py"], "bytes go through storage.env"),
+    "lmdb": (
+        ["storage/env.py", "storage/env_files.py", "storage/env_transactions.py"],
+        "bytes go through storage.env",
+    ),
     "pickle": (["errors/protocol.py"], "nothing is ever stored pickled"),
     "secrets": ([], "use an injected random.Random"),
 }

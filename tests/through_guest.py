@@ -31,7 +31,7 @@ from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.local.shared import SharedDirectory
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.registry import MEMORY, identity, registry
-from streamlog.storage.directory import SHARED_MEMORY, _memory_base
+from streamlog.storage.memory_directories import SHARED_MEMORY, _memory_base
 
 OPENERS = (
     "streamlog.open",

@@ -31,8 +31,8 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.errors.wording import closest, plural
-from streamlog.storage.directory import read_format
 from streamlog.storage.filesystem import is_new
+from streamlog.storage.format_file import read_format
 from streamlog.storage.guests import live_guests
 
 RECORD_BYTES_MAX: Final = 2**31 - 1

@@ -29,16 +29,19 @@ from streamlog.errors import (
 )
 from streamlog.runtime import WARNING, Logger
 from streamlog.storage import filesystem
-from streamlog.storage.directory import DirectoryLock
-from streamlog.storage.env import DATA_FILE, EngineError, Environment, remove_files
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.filesystem import (
+    DATA_FILE,
     ENGINE_LOCK,
     FILE_MODE,
     failed,
     make_directory,
+    remove_files,
     sync_file,
     sync_new_directory,
 )
+from streamlog.storage.owner_lock import DirectoryLock
 from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import sync_journal
 
@@ -46,7 +49,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.runtime import Runtime
-    from streamlog.storage.env import WriteTransaction
+    from streamlog.storage.env_transactions import WriteTransaction
 
 KEY_BYTES_MAX: Final = 511
 BLOCK_ENTRIES: Final = 1_000

@@ -69,8 +69,9 @@ from streamlog.runtime import Runtime, ThreadedRuntime, call_all
 from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas, raise_mmap_threshold
 from streamlog.runtime.greenlets import ThreadKind
 from streamlog.storage.directory import ClusterDirectory
-from streamlog.storage.env import DATA_FILE, Environment, has_data, remove_files
-from streamlog.storage.filesystem import device
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import has_data
+from streamlog.storage.filesystem import DATA_FILE, device, remove_files
 from streamlog.storage.journal_format import JOURNAL_FILE
 from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import open_journal

@@ -26,7 +26,8 @@ from streamlog.errors import CorruptStoreError, DiskFullError, StoreFullError, S
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 from streamlog.storage import log
-from streamlog.storage.env import DATA_FILE, Environment, remove_files
+from streamlog.storage.env import Environment
+from streamlog.storage.filesystem import DATA_FILE, remove_files
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
 from streamlog.storage.stamps import NO_VERSION, Stamp, encode_stamp, read_stamp, recorded_kind, write_stamp
 

@@ -7,8 +7,8 @@ from contextlib import ExitStack, contextmanager
 
 from streamlog.errors import ClusterLockedError
 from streamlog.storage import replacement
-from streamlog.storage.directory import DirectoryLock
 from streamlog.storage.filesystem import translated
+from streamlog.storage.owner_lock import DirectoryLock
 from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import alone_in
 

@@ -20,8 +20,9 @@ import msgspec
 from streamlog.errors import CorruptStoreError
 from streamlog.maintenance.exclusive import exclusively
 from streamlog.storage import failed_syncs, filesystem
-from streamlog.storage.env import Environment, has_data, remove_files, verify_file
-from streamlog.storage.filesystem import DATA_FILE, METADATA
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import has_data, verify_file
+from streamlog.storage.filesystem import DATA_FILE, METADATA, remove_files
 from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE
 from streamlog.storage.journal_inspection import Inspection, Replay, inspect
 from streamlog.storage.keys import LOG_ID_MAX

@@ -12,9 +12,10 @@ from streamlog.errors import CorruptStoreError, StorageError
 from streamlog.files import local_path
 from streamlog.maintenance.exclusive import exclusively
 from streamlog.storage import replacement
-from streamlog.storage.directory import ClusterDirectory, absolute, overwrite_format, read_format
-from streamlog.storage.env import has_data
+from streamlog.storage.directory import ClusterDirectory, absolute
+from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import FILE_MODE, FORMAT_FILE, store_names, translated
+from streamlog.storage.format_file import overwrite_format, read_format
 from streamlog.version import VERSION
 
 

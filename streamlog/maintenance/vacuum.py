@@ -28,9 +28,11 @@ from streamlog.maintenance.exclusive import exclusively
 from streamlog.maintenance.repair import DISCARDED_PREFIX
 from streamlog.runtime import ThreadedRuntime
 from streamlog.storage import replacement
-from streamlog.storage.directory import absolute, read_format
-from streamlog.storage.env import Environment, has_data, verify_file
+from streamlog.storage.directory import absolute
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import has_data, verify_file
 from streamlog.storage.filesystem import STREAMS, store_names, sync_directory
+from streamlog.storage.format_file import read_format
 from streamlog.storage.journal_inspection import inspect
 from streamlog.streams.tasks.checkpoint import has_checkpoints
 from streamlog.streams.tasks.disk import is_disk_store

@@ -21,7 +21,7 @@ from collections.abc import Iterator
 from streamlog.errors import CorruptStoreError
 from streamlog.storage.checkpoints import Reader
 from streamlog.storage.cleaned_transactions import AbortedTransaction
-from streamlog.storage.env import EngineError, WriteTransaction
+from streamlog.storage.env_transactions import EngineError, WriteTransaction
 from streamlog.storage.keys import (
     ABORTED_BASE,
     ABORTED_TRANSACTION,

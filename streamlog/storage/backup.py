@@ -18,7 +18,8 @@ from streamlog.storage.filesystem import DIRECTORY_MODE, ENGINE_LOCK, sync_direc
 from streamlog.storage.keys import is_corrupt_batch
 
 if TYPE_CHECKING:
-    from streamlog.storage.env import Environment, Snapshot
+    from streamlog.storage.env import Environment
+    from streamlog.storage.env_transactions import Snapshot
 
 COMMIT_EVERY_BYTES: Final = 16 * 1024 * 1024
 SNAPSHOT_ATTEMPTS_MAX: Final = 1_000_000

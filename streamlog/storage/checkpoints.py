@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from streamlog.errors import CorruptStoreError
-from streamlog.storage.env import Snapshot, WriteTransaction
+from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.keys import (
     CHECKPOINT_BASE,
     CHECKPOINT_VERSION,

@@ -43,7 +43,8 @@ from streamlog.errors import CorruptStoreError
 from streamlog.format.batch import Batch, ControlType, parse_header
 from streamlog.storage.cleaned_transactions import AbortedTransaction as AbortedTransaction
 from streamlog.storage.cleaned_transactions import CleanedTransactions
-from streamlog.storage.env import EngineError, Environment, WriteTransaction
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import EngineError, WriteTransaction
 from streamlog.storage.keys import (
     ABORTED_BASE,
     BATCH_START,

@@ -1,10 +1,10 @@
-"""The cluster directory: its format file, its lock, and temporary directories for ":memory:".
+"""The cluster directory: its layout, and opening and closing it.
 
 The directory's *owner* is the one process that has it open for writing.
 
     data/
-      FORMAT       two lines: `streamlog-store 2`, `written-by 0.1.0`; see `read_format`
-      LOCK         locked with flock by the owner; its text identifies the owner
+      FORMAT       two lines: `streamlog-store 2`, `written-by 0.1.0`; see `format_file`
+      LOCK         locked with flock by the owner; its text identifies the owner (`owner_lock`)
       OWNER        the owner's socket, for guests and relayed requests (cluster/sharing/)
       guests/      one locked file for each process that shares the directory with its owner (guests.py)
       locks/       named locks (client/cluster/locks.py)
@@ -15,68 +15,54 @@ The directory's *owner* is the one process that has it open for writing.
       streams/     state that can be recomputed (client/state_store.py); not included in backups
       ...
 
-Invariants:
- 1. Nothing is ever written to a directory that is neither empty nor a cluster directory.
- 2. FORMAT is created atomically (written under another name, synced, renamed), and only under the lock. Once
-    it has been created, both it and the directory survive a power loss.
- 3. The lock is an flock on an open file, not the existence of a file and not a POSIX fcntl lock. It is
-    therefore released when its owner dies, even by kill -9, and no other close() in the process can drop it.
- 4. The owner also locks metadata/data.mdb, so there is no second owner even if LOCK is deleted.
- 5. A forked child closes its copy of the lock's descriptor, so it cannot keep a dead parent's lock alive.
-
-Source: flock(2).
-Not implemented: Windows.
+The owner also locks metadata/data.mdb, so there is no second owner even if LOCK is deleted.
 """
 
 from __future__ import annotations
 
-import errno
 import os
 import weakref
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from streamlog.errors import (
     ClosedError,
     ClusterLockedError,
-    CorruptStoreError,
     NotAStreamlogDirectoryError,
     ReadOnlyError,
     StaleDirectoryError,
     StorageError,
-    UnsupportedFormatError,
 )
-from streamlog.runtime import forks
-from streamlog.runtime.clock import give_way
-from streamlog.storage.env import remove_files
 from streamlog.storage.file_locks import FileLock
 from streamlog.storage.filesystem import (
     BROKER_PREFIX,
     DATA_FILE,
-    FILE_MODE,
     FORMAT_FILE,
-    LOST_AND_FOUND,
     METADATA,
     STREAMS,
     failed,
-    free_bytes,
     make_directory,
     reject_network_file_system,
+    remove_files,
+    remove_tree,
     store_names,
-    sync_file,
-    sync_new_directory,
     translated,
 )
+from streamlog.storage.format_file import (
+    FORMAT_NUMBER,
+    StoreFormat,
+    check_cluster_or_empty,
+    ensure_format,
+    overwrite_format,
+    read_existing_format,
+    read_format,
+)
 from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE, read_steady_state
-from streamlog.storage.lmdb_errors import is_inherited
+from streamlog.storage.owner_lock import acquire_lock, free_lock, guest_pids, held_locks, unlock
 from streamlog.storage.ownership import (
     GUESTS,
     LOCK_FILE,
     Owner,
-    pid_namespace,
     read_owner,
-    read_text,
     write_owner,
 )
 from streamlog.storage.permissions import give_away, id_of_group, share_with_group
@@ -90,30 +76,8 @@ if TYPE_CHECKING:
 
     AnyPath = str | os.PathLike[str]
 
-FORMAT_TEMP_FILE: Final = "FORMAT.new"
 LOCKS: Final = "locks"
 OWNER_SOCKET: Final = "OWNER"
-
-FORMAT_MAGIC: Final = "streamlog-store"
-FORMAT_NUMBER: Final = 2
-
-SHARED_MEMORY: Final = "/dev/shm"
-MEMORY_BYTES_MIN: Final = 256 * 1024 * 1024
-"""With less free space than this in shared memory, the temporary directory is used instead.
-
-Containers have only 64 MB of shared memory by default.
-"""
-MEMORY_PREFIX: Final = "streamlog-memory-"
-_MEMORY_ATTEMPTS_MAX: Final = 16
-_LOCK_ATTEMPTS_MAX: Final = 20
-"""A process that checks for an owner may briefly hold the lock (see `ownership`), so locking is retried."""
-
-
-class StoreFormat(msgspec.Struct, frozen=True, gc=False):
-    """The contents of the FORMAT file."""
-
-    number: int
-    written_by: str
 
 
 class ClusterDirectory:
@@ -166,7 +130,7 @@ class ClusterDirectory:
         # If `close` is never called, release the directory on garbage collection or at exit.
         self._finalizer = weakref.finalize(self, _release, location, descriptor, in_memory, self._pid)
         if descriptor >= 0:
-            _locks[descriptor] = self
+            held_locks[descriptor] = self
 
     @classmethod
     def open(
@@ -195,7 +159,7 @@ class ClusterDirectory:
                 raise NotAStreamlogDirectoryError(
                     f"{location} does not exist, so it cannot be opened read-only", path=location
                 )
-            store_format = _read_existing_format(location)
+            store_format = read_existing_format(location)
             if not allow_network_fs:
                 reject_network_file_system(location)
             return cls(location, store_format, -1, False)._entered(path)
@@ -203,16 +167,16 @@ class ClusterDirectory:
         _make_directory(location)
         if not allow_network_fs:
             reject_network_file_system(location)
-        _check_cluster_or_empty(location)
-        descriptor = _lock(location, shared=shared)
+        check_cluster_or_empty(location)
+        descriptor = acquire_lock(location, shared=shared)
         try:
             is_new = read_format(location) is None
-            store_format = _ensure_format(location, written_by)
+            store_format = ensure_format(location, written_by)
             if group_id is not None:
                 share_with_group(location, group_id, (GUESTS, LOCKS, STREAMS))
             opened = cls(location, store_format, descriptor, False)
         except BaseException as error:
-            _unlock(descriptor)
+            unlock(descriptor)
             if isinstance(error, OSError) and not isinstance(error, StorageError):
                 raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
             raise
@@ -377,7 +341,7 @@ class ClusterDirectory:
                 is_unused is not None
                 and self._descriptor >= 0
                 and not os.path.exists(self.streams_path)
-                and not _live_guests(self.location)
+                and not guest_pids(self.location)
                 and is_unused()
             ):
                 self._empty()
@@ -385,10 +349,10 @@ class ClusterDirectory:
             if self._pid == os.getpid():
                 self._finalizer.detach()  # an interrupted finalizer cannot be rerun, so do its work here
                 if self.in_memory:
-                    _remove_tree(self.location)
+                    remove_tree(self.location)
                 give_away(self.location)
                 self._stores_lock.release()
-                _free(self)
+                free_lock(self)
             self._presence()
 
     def _empty(self) -> None:
@@ -398,121 +362,11 @@ class ClusterDirectory:
         """
         remove_files(self.location, UNCLOSED_FILE, JOURNAL_FILE)
         for name in (GUESTS, LOCKS):
-            _remove_tree(os.path.join(self.location, name))
+            remove_tree(os.path.join(self.location, name))
         for location in (self.metadata_path, *map(self.broker_path, self.brokers())):
-            _remove_tree(location)
+            remove_tree(location)
         for name in (FORMAT_FILE, LOCK_FILE):
             os.unlink(os.path.join(self.location, name))
-
-
-class DirectoryLock:
-    """An exclusive lock on a directory that is not a cluster directory."""
-
-    __slots__ = ("__weakref__", "_descriptor")
-
-    def __init__(self, location: str) -> None:
-        """Acquire the lock. Raises ClusterLockedError or StorageError."""
-        self._descriptor = _lock(location)
-        _locks[self._descriptor] = self
-
-    @property
-    def is_held(self) -> bool:
-        """Whether the lock is held. False after `release`, and in a forked child."""
-        forks.notice()
-        return self._descriptor >= 0
-
-    def release(self) -> None:
-        """Release the lock. Idempotent; a no-op in a forked child."""
-        _free(self)
-
-
-def memory_directory(name: str = "", *, shared_memory: str = SHARED_MEMORY) -> ClusterDirectory:
-    """Create a private directory for ":memory:", which is removed when it is closed.
-
-    Directories left by killed processes are removed first. `name` is included in the directory's name as a
-    label. The directory is created in `shared_memory` if that has MEMORY_BYTES_MIN free, and otherwise in the
-    temporary directory.
-    """
-    from tempfile import mkdtemp
-
-    base = _memory_base(shared_memory)
-    sweep_memory(base)
-    word = "".join(letter for letter in name if letter.isalnum())[:32]
-    for _ in range(_MEMORY_ATTEMPTS_MAX):
-        path = mkdtemp(word and f"-{word}", f"{MEMORY_PREFIX}{os.getuid()}-{os.getpid()}-", base)
-        try:
-            descriptor = _lock(path)
-        except (OSError, StorageError):
-            continue  # `sweep_memory` in another process removed it before it was locked
-        try:
-            return ClusterDirectory(path, _ensure_format(path, "memory"), descriptor, True)
-        except BaseException:
-            os.close(descriptor)
-            raise
-    raise StorageError(f"cannot create a directory in {base}", path=base)
-
-
-def sweep_memory(base: AnyPath) -> int:
-    """Remove this user's memory directories that are no longer locked, and return their number."""
-    removed = 0
-    mine = f"{MEMORY_PREFIX}{os.getuid()}-"
-    for location in sorted(os.path.join(base, name) for name in os.listdir(base) if name.startswith(mine)):
-        try:
-            descriptor = _lock(location, create=False)
-        except FileNotFoundError:
-            try:
-                os.rmdir(location)  # its owner died before locking, or is about to lock and will retry
-            except OSError:
-                continue
-        except (OSError, StorageError):
-            continue
-        else:
-            _remove_tree(location)
-            os.close(descriptor)
-        removed += 1
-    return removed
-
-
-def read_format(path: AnyPath) -> StoreFormat | None:
-    """Parse FORMAT, or return None if it is missing. Raises UnsupportedFormatError, CorruptStoreError."""
-    file = os.path.join(path, FORMAT_FILE)
-    try:
-        text = read_text(file)
-    except FileNotFoundError:
-        return None
-    except OSError as error:
-        raise failed(f"read {file}", path, error) from error
-    lines = text.splitlines()
-    magic, _, number = (lines[0] if lines else "").partition(" ")
-    if magic != FORMAT_MAGIC or not number.isdecimal():
-        raise CorruptStoreError(
-            f"{file} is corrupt: expected it to start with '{FORMAT_MAGIC} <number>', found {text[:40]!r}",
-            path=str(path),
-        )
-    facts = dict(line.split(" ", 1) for line in lines[1:] if " " in line)
-    written_by = facts.get("written-by", "unknown")
-    if int(number) > FORMAT_NUMBER:
-        raise UnsupportedFormatError(
-            f"{path} has store format {number}, written by streamlog {written_by}, but this version "
-            f"supports formats up to {FORMAT_NUMBER}; the directory was not modified; upgrade streamlog",
-            path=str(path),
-            format=int(number),
-            written_by=written_by,
-        )
-    return StoreFormat(int(number), written_by)
-
-
-def overwrite_format(location: str, written_by: str) -> None:
-    """Overwrite FORMAT in place, within one sector, because readers may hold locks on it. Raises StorageError."""
-    try:
-        with open(os.path.join(location, FORMAT_FILE), "r+b", buffering=0) as file:
-            file.write(_format_text(written_by).encode().ljust(os.fstat(file.fileno()).st_size, b"\n"))
-            sync_file(file.fileno())
-    except OSError as error:
-        raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
-
-
-# -- private -----------------------------------------------------------------------------------------
 
 
 def absolute(path: AnyPath) -> str:
@@ -542,119 +396,6 @@ def _check_not_nested(path: str) -> None:
         inner, outer = outer, os.path.dirname(outer)
 
 
-def _check_cluster_or_empty(path: str) -> None:
-    """Enforce invariant 1. Leftovers of an interrupted creation (LOCK, FORMAT.new) count as empty."""
-    if read_format(path) is not None:
-        return
-    expected = (LOCK_FILE, FORMAT_TEMP_FILE, LOST_AND_FOUND)
-    foreign = sorted(name for name in os.listdir(path) if name not in expected)
-    if foreign and read_format(path) is None:  # another process may have just created it
-        raise NotAStreamlogDirectoryError(
-            f"{path} is not empty and has no {FORMAT_FILE} file: it contains "
-            f"{', '.join(foreign[:3])}{', ...' if len(foreign) > 3 else ''}; nothing was modified; choose "
-            "an empty or new directory",
-            path=path,
-        )
-
-
-def _read_existing_format(path: str) -> StoreFormat:
-    store_format = read_format(path)
-    if store_format is None:
-        raise NotAStreamlogDirectoryError(
-            f"{path} is not a streamlog cluster: it has no {FORMAT_FILE} file", path=path
-        )
-    return store_format
-
-
-def _format_text(written_by: str) -> str:
-    return f"{FORMAT_MAGIC} {FORMAT_NUMBER}\nwritten-by {written_by}\n"
-
-
-def _ensure_format(path: str, written_by: str) -> StoreFormat:
-    store_format = read_format(path)
-    if store_format is not None:
-        return store_format
-    temp_file = os.path.join(path, FORMAT_TEMP_FILE)
-    with open(
-        os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="utf-8"
-    ) as file:
-        file.write(_format_text(written_by))
-        file.flush()
-        sync_file(file.fileno())
-    os.rename(temp_file, os.path.join(path, FORMAT_FILE))
-    sync_new_directory(path)
-    return StoreFormat(FORMAT_NUMBER, written_by)
-
-
-def _lock(path: str, create: bool = True, shared: bool = False) -> int:
-    """Acquire the lock, record this process as the owner, and return the locked descriptor."""
-    import fcntl
-
-    forks.notice()
-    file = os.path.join(path, LOCK_FILE)
-    attempts_left = _LOCK_ATTEMPTS_MAX if create and not shared else 1  # a shared opener keeps trying
-    while True:
-        try:
-            descriptor = os.open(file, os.O_RDWR | (os.O_CREAT if create else 0), FILE_MODE)
-        except PermissionError as error:
-            raise failed(f"open {file}", path, error) from error
-        try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if _same_file(descriptor, file):
-                if not shared and _live_guests(path):
-                    raise BlockingIOError(errno.EAGAIN, "one of the guests is about to take over")
-                write_owner(descriptor, shared=shared)
-                return descriptor
-        except OSError as error:
-            os.close(descriptor)
-            if error.errno not in (errno.EAGAIN, errno.EWOULDBLOCK, errno.EACCES):
-                raise failed(f"lock {file}", path, error) from error
-            attempts_left -= 1
-            if not attempts_left:
-                raise locked_error(path) from None
-            give_way()
-            continue
-        except BaseException:
-            os.close(descriptor)
-            raise
-        os.close(descriptor)  # the locked file was deleted in the meantime
-
-
-def _live_guests(path: str) -> list[int | None]:
-    """Return the pids of the processes that are guests of the directory."""
-    if not os.path.exists(os.path.join(path, GUESTS)):
-        return []
-    from streamlog.storage.guests import live_guests
-
-    return [guest.pid for guest in live_guests(path)]
-
-
-def _unlock(descriptor: int) -> None:
-    """Unlock, then close. Closing is not enough, as a starting subprocess briefly shares the descriptor."""
-    import fcntl
-
-    try:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
-    finally:
-        os.close(descriptor)
-
-
-def _free(lock: ClusterDirectory | DirectoryLock) -> None:
-    """Release a lock. Idempotent; if it is interrupted, calling it again finishes the work."""
-    import fcntl
-
-    forks.notice()
-    descriptor = lock._descriptor
-    if descriptor < 0:
-        return
-    _locks.pop(descriptor, None)
-    fcntl.flock(descriptor, fcntl.LOCK_UN)  # see `_unlock`
-    if lock._descriptor == descriptor:
-        # There is no call between the check and the close, so no signal or thread can intervene.
-        lock._descriptor = -1
-        os.close(descriptor)
-
-
 def _status(file: str) -> os.stat_result | None:
     try:
         return os.stat(file)
@@ -662,61 +403,8 @@ def _status(file: str) -> os.stat_result | None:
         return None
 
 
-def _is_same(found: os.stat_result | None, known: os.stat_result | None) -> bool:
-    return found is not None and known is not None and os.path.samestat(found, known)
-
-
-def _same_file(descriptor: int, file: str) -> bool:
-    try:
-        return os.path.samestat(os.fstat(descriptor), os.stat(file))
-    except FileNotFoundError:
-        if not os.path.exists(os.path.dirname(file)):
-            raise
-        return False
-
-
-def locked_error(path: str, wants_to_share: bool = False) -> ClusterLockedError:
-    """Build the error for a directory that is in use, with advice that depends on who uses it and how."""
-    owner = read_owner(path)
-    is_here = (owner.pid, owner.pid_namespace) == (os.getpid(), pid_namespace())
-    holder = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
-    if is_here:
-        holder = "this process"
-    elif owner.host not in ("", os.uname().nodename):
-        holder += f" on {owner.host}"
-    if wants_to_share:
-        advice = "it was opened exclusively there; pass shared=True there too, or close it there"
-    elif owner.shared:
-        advice = 'it is shared, so open it with shared=True, or read-only with mode="r"'
-    elif is_here:
-        advice = "use the cluster that is already open"
-    else:
-        advice = 'stop that process, open the directory read-only with mode="r"'
-        if is_inherited(path):
-            advice = (
-                "this process was forked from it and cannot open the directory, even read-only; fork "
-                "before opening it, use the 'spawn' start method"
-            )
-        advice += ", or share the cluster: pass shared=True to streamlog.open in each process"
-    if owner.listener and not is_here:
-        advice += f', or call streamlog.connect("kafka://{owner.listener}")'
-    return ClusterLockedError(
-        f"{path} is already open in {holder}; {advice}",
-        path=path,
-        pid=owner.pid,
-        process=owner.process,
-        host=owner.host,
-        listener=owner.listener,
-    )
-
-
-def _memory_base(shared_memory: str) -> str:
-    free = free_bytes(shared_memory)
-    if free is not None and free >= MEMORY_BYTES_MIN and os.access(shared_memory, os.W_OK | os.X_OK):
-        return shared_memory
-    from tempfile import gettempdir
-
-    return gettempdir()
+def _is_same(status: os.stat_result | None, known: os.stat_result | None) -> bool:
+    return status is not None and known is not None and os.path.samestat(status, known)
 
 
 def _release(path: str, descriptor: int, in_memory: bool, pid: int) -> None:
@@ -724,30 +412,8 @@ def _release(path: str, descriptor: int, in_memory: bool, pid: int) -> None:
     if descriptor < 0 or pid != os.getpid():
         return
     try:
-        _locks.pop(descriptor, None)
+        held_locks.pop(descriptor, None)
         if in_memory:
-            _remove_tree(path)
+            remove_tree(path)
     finally:
-        _unlock(descriptor)
-
-
-def _remove_tree(path: str) -> None:
-    import shutil
-
-    shutil.rmtree(path, ignore_errors=True)
-
-
-# -- fork --------------------------------------------------------------------------------------------
-
-_locks: weakref.WeakValueDictionary[int, ClusterDirectory | DirectoryLock] = weakref.WeakValueDictionary()
-
-
-def _drop_locks() -> None:
-    """Close the inherited descriptors in a forked child (invariant 5). The parent keeps its locks."""
-    for descriptor, directory in _locks.copy().items():
-        directory._descriptor = -1
-        os.close(descriptor)
-    _locks.clear()
-
-
-forks.in_child(_drop_locks)
+        unlock(descriptor)

@@ -1,7 +1,7 @@
 """The environment: one LMDB file, its transactions, and the translation of their errors.
 
-This is the only module that imports lmdb, which the code calls "the engine". Other modules see only keys and
-values (`keys`) and logs (`log`).
+Only this module, `env_files` and `env_transactions` import lmdb, which the code calls "the engine". Other modules
+see only keys and values (`keys`) and logs (`log`).
 
     Environment.write()    -> WriteTransaction   one at a time, serialized by the broker's turn lock
     Environment.snapshot() -> Snapshot           any number, from any thread; keep them short
@@ -25,17 +25,14 @@ Not implemented: growing the map (a large one is reserved on opening), named dat
 
 from __future__ import annotations
 
-import errno
 import os
 import weakref
 from collections import deque
 from contextlib import nullcontext
 from functools import partial
-from struct import error as struct_error
-from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 import lmdb
-import msgspec
 
 from streamlog.errors import (
     ClosedError,
@@ -45,13 +42,25 @@ from streamlog.errors import (
     StorageError,
     StoreFullError,
 )
-from streamlog.runtime import ThreadWaiter, forks
+from streamlog.runtime import forks
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
 from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage.durable_snapshots import DurableSnapshots
-from streamlog.storage.filesystem import DATA_FILE as DATA_FILE
-from streamlog.storage.lmdb_errors import are_spare_pages, forked, inherited, named
-from streamlog.storage.lock_file import LockFileClaim, allocate_lock_file, wait_for_initialization
+from streamlog.storage.env_files import (
+    DISK_BYTES_MIN,
+    Sync,
+    check_complete,
+    create_store,
+    has_data,
+    map_sizes,
+    open_engine,
+    open_with_readers,
+    verify_file,
+)
+from streamlog.storage.env_transactions import EngineError, Snapshot, WriteTransaction
+from streamlog.storage.filesystem import DATA_FILE
+from streamlog.storage.lmdb_errors import forked, inherited, named
+from streamlog.storage.lock_file import LockFileClaim, allocate_lock_file
 from streamlog.storage.statistics import (
     EnvironmentStats,
     OldReader,
@@ -69,147 +78,15 @@ if TYPE_CHECKING:
     from streamlog.storage.journal import Journal, JournaledStore
     from streamlog.storage.replayed_store import ReplayedStore
 
-    Cursor = lmdb.Cursor[memoryview]
-
-Sync = Literal["full", "normal", "off"]
 ResultT = TypeVar("ResultT")
 
-NEW_DATA_FILE: Final = "data.mdb.new"
-LIB_VERSION: Final = 0  # LMDB 0.9's file format, regardless of LMDB_DEFAULT_LIB_VERSION
-MAP_BYTES: Final = (1 << 40, 1 << 38, 1 << 34, 1 << 30)
 ADDRESS_SPACE_SHARE: Final = 1 / 16
 """The default share of the `ulimit -v` limit by which a store may grow. Threads and heap need the rest."""
-SAME_PID_MS_MAX: Final = 200
 PINS_MAX: Final = 2
 """The reader slots that the journal uses."""
-DISK_BYTES_MIN: Final = 1 << 20
 RECLAIM_RESERVE_SHARE: Final = 16
 RECLAIM_RESERVE_BYTES: Final = (1 << 18, 1 << 26)
 """Deleting needs free pages, so 1/16 of `disk_bytes_max` is reserved for it, clamped to this range."""
-
-EngineError = (lmdb.Error, struct_error)  # struct_error: a corrupt key or value has the wrong length
-
-
-class Snapshot(msgspec.Struct, gc=False, eq=False):
-    """A read transaction, which sees the store as of one commit. Use it in a short `with` block."""
-
-    environment: Environment
-    transaction: Any  # lmdb.Transaction[memoryview]; declared as Any so that msgspec need not inspect it
-    readers: deque[None] | None
-
-    def get(self, key: bytes) -> bytes | None:
-        found: memoryview | None = self.transaction.get(key)
-        return None if found is None else bytes(found)
-
-    def cursor(self) -> Cursor:
-        cursor: Cursor = self.transaction.cursor()
-        return cursor
-
-    def close(self) -> None:
-        """End the snapshot, which invalidates all memoryviews from its cursors. Idempotent."""
-        readers = self.readers
-        if readers is None:
-            return
-        self.readers = None
-        self.transaction.abort()
-        self.transaction = _ENDED  # LMDB frees the reader slot only when the last reference is dropped
-        readers.pop()
-        if self.environment.closing and not readers:
-            self.environment._close_engine()
-
-    def __enter__(self) -> Snapshot:
-        return self
-
-    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self.close()
-        if error is not None and isinstance(error, EngineError):
-            raise self.environment.named(error) from error
-
-
-class _Ended:
-    """A placeholder for the transaction of a closed snapshot."""
-
-    def get(self, *_: object) -> NoReturn:
-        raise ClosedError("this snapshot was closed")
-
-    cursor = get
-
-
-_ENDED: Final = _Ended()
-
-
-class WriteTransaction(msgspec.Struct, gc=False, eq=False):
-    """The write transaction. End it with `commit()` or `abort()`; after an error, only with `abort()`."""
-
-    environment: Environment
-    transaction: Any
-    id: int
-    changes: Any = None
-    """The `journal_format.Changes` so far, or None if the store is not journaled."""
-    may_defer_sync: bool = False
-    """Whether `commit` leaves the journal's sync to a later `Journal.settle`."""
-
-    def put(self, key: bytes, value: bytes) -> None:
-        try:
-            self.transaction.put(key, value)
-        except EngineError as error:
-            raise self.environment.named(error) from error
-        if self.changes is not None:
-            self.changes += (key, bytes(value))
-
-    def get(self, key: bytes) -> bytes | None:
-        try:
-            found: memoryview | None = self.transaction.get(key)
-        except EngineError as error:
-            raise self.environment.named(error) from error
-        return None if found is None else bytes(found)
-
-    def delete(self, key: bytes) -> bool:
-        """Remove a key, and return whether it existed."""
-        try:
-            deleted: bool = self.transaction.delete(key)
-        except EngineError as error:
-            raise self.environment.named(error) from error
-        if deleted and self.changes is not None:
-            self.changes += (key, None)
-        return deleted
-
-    def delete_at(self, cursor: Cursor) -> None:
-        """Remove the key at a cursor, which moves to the next one. LMDB's errors are not translated."""
-        if self.changes is not None:
-            self.changes += (bytes(cursor.key()), None)
-        cursor.delete()
-
-    def cursor(self) -> Cursor:
-        """Return a cursor for reading. Use `delete_at` to delete through it."""
-        cursor: Cursor = self.transaction.cursor()
-        return cursor
-
-    def commit(self) -> None:
-        """Commit the transaction.
-
-        If this raises, nothing was stored, unless the error came from a sync that follows the commit.
-        """
-        environment = self.environment
-        journal, store = environment.journal, environment.journaled
-        try:
-            if journal is not None and store is not None and self.changes:
-                journal.commit(store, self.transaction, self.changes, self.may_defer_sync)
-                return
-            if journal is not None and store is None:
-                journal.sync()  # LMDB syncs this commit, which must not overtake those in the journal
-            self.transaction.commit()
-        except EngineError as error:
-            # Such a commit also syncs the meta page of the previous one, and LMDB does not say which call failed.
-            if environment.sync_mode == "normal" and store is None and getattr(error, "code", 0) == errno.EIO:
-                environment._fail_sync(error)
-            raise environment.named(error) from error
-        if environment._syncs_after_commit:
-            environment.sync()
-
-    def abort(self) -> None:
-        """Roll back the transaction. This is a no-op after `commit()` or `abort()`."""
-        self.transaction.abort()
 
 
 class Environment:
@@ -334,24 +211,27 @@ class Environment:
             if left is not None and left.location == path and left.closing:
                 left.close()  # its last snapshot should have closed it, but was interrupted
         if not read_only and not os.path.exists(os.path.join(path, DATA_FILE)):
-            _create(path)
+            create_store(path)
         if not has_data(path):
             raise CorruptStoreError(f"{os.path.join(path, DATA_FILE)} is empty", path=path)
         if failed_syncs.is_recorded(path):
             failed_syncs.check_store(path, read_only, verify_file)
         allocate_lock_file(path, max_readers + PINS_MAX * is_journaled, read_only, _is_open_here)
-        candidates = _map_sizes(path, address_space_share) if map_bytes is None else (map_bytes,)
+        candidates = map_sizes(path, address_space_share) if map_bytes is None else (map_bytes,)
         if disk_bytes_max is not None:
             candidates = tuple(dict.fromkeys(min(disk_bytes_max, size) & ~4095 for size in candidates))
         if is_journaled:
             max_readers += PINS_MAX
         engine_sync: Sync = "off" if is_journaled else sync
-        engine = _open_with_readers(
-            path, partial(_open_engine, path, candidates, engine_sync, read_only, max_readers), read_only
+        engine = open_with_readers(
+            path,
+            partial(open_engine, path, candidates, engine_sync, read_only, max_readers),
+            read_only,
+            _is_open_here,
         )
         try:
             claim = LockFileClaim(path) if filesystem.is_store_name(os.path.basename(path)) else None
-            _check_complete(path, engine)
+            check_complete(path, engine)
             # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
             bytes_max = map_bytes if disk_bytes_max is None else disk_bytes_max
             if map_bytes is None and address_space_limit() is not None:
@@ -407,7 +287,7 @@ class Environment:
             self._check_free_space(reclaiming)
         try:
             # Never bind the LMDB transaction to a local variable. After an interrupt, a traceback frame would
-            # keep it alive and block the next turn. In `newest_write` it can always be found and aborted.
+            # keep it alive and block the next turn. In `newest_write` it can always be environments and aborted.
             self.newest_write = self._begin_write(None, None, True, True)
             return WriteTransaction(
                 self, self.newest_write, self.newest_write.id(), None if self.journaled is None else []
@@ -669,32 +549,10 @@ class Environment:
             elif address_space_limit() is None:
                 self._engine.set_mapsize(0)  # 0 adopts the map size that the writer set
             else:
-                self._engine.set_mapsize(_map_sizes(self.location, ADDRESS_SPACE_SHARE)[0])
+                self._engine.set_mapsize(map_sizes(self.location, ADDRESS_SPACE_SHARE)[0])
             return Snapshot(self, self._begin(None, None, False, True), self._readers)
         except EngineError as again:
             raise self.named(again) from again
-
-
-def has_data(path: str) -> bool:
-    """Return whether the directory `path` has a data file that is not empty."""
-    file = os.path.join(path, DATA_FILE)
-    try:
-        return os.stat(file).st_size > 0
-    except (FileNotFoundError, NotADirectoryError):
-        return False
-    except OSError as error:
-        raise filesystem.failed(f"read {file}", path, error) from error
-
-
-def remove_files(path: str, *names: str) -> None:
-    """Remove those of the named files that exist in the directory `path`."""
-    for name in names:
-        try:
-            os.unlink(os.path.join(path, name))
-        except FileNotFoundError:
-            pass
-        except OSError as error:
-            raise filesystem.failed(f"remove {name} in {path}", path, error) from error
 
 
 def _check_options(sync: str, disk_bytes_max: int | None) -> None:
@@ -709,133 +567,12 @@ def _check_options(sync: str, disk_bytes_max: int | None) -> None:
         )
 
 
-def _create(path: str) -> None:
-    """Create an empty store atomically: write it under another name, sync it and rename it."""
-    # Remove the lock file too. A reader of a deleted data file may still have it open, and it would then keep
-    # the deleted file's transaction id.
-    remove_files(path, NEW_DATA_FILE, filesystem.ENGINE_LOCK)
-    new_file = os.path.join(path, NEW_DATA_FILE)
-    try:
-        with lmdb.Environment(
-            new_file,
-            map_size=DISK_BYTES_MIN,
-            subdir=False,
-            lock=False,
-            mode=filesystem.DIRECTORY_MODE,
-            lib_version=LIB_VERSION,
-        ) as engine:
-            engine.sync(True)
-        os.rename(new_file, os.path.join(path, DATA_FILE))
-    except lmdb.Error as error:
-        raise named(error, path, NEW_DATA_FILE) from error
-    except OSError as error:
-        raise filesystem.failed(f"create a store in {path}", path, error) from error
-
-
 def _is_open_here(path: str) -> bool:
     real = os.path.realpath(path)
-    found = [reference() for reference in _environments.valuerefs()]
-    return any(other and not other.closed and os.path.realpath(other.location) == real for other in found)
-
-
-def _map_sizes(path: str, address_space_share: float) -> tuple[int, ...]:
-    """Return the map sizes to try, largest first."""
-    limit = address_space_limit()
-    if limit is None:
-        return MAP_BYTES
-    file_bytes = os.stat(os.path.join(path, DATA_FILE)).st_size
-    growth_bytes = min(int(limit * address_space_share), MAP_BYTES[0])
-    return tuple((file_bytes + max(growth_bytes >> shift, DISK_BYTES_MIN)) & ~0xFFFF for shift in (0, 2, 4))
-
-
-def _open_with_readers(path: str, open_engine: Callable[[bool], lmdb.Environment], read_only: bool) -> Any:
-    """Open LMDB with the way of registering snapshots that suits this process."""
-    if read_only and not filesystem.can_register_reader(path):
-        return open_engine(False)
-    if read_only and not _is_open_here(path):
-        from streamlog.storage import reader_table, registered_store
-
-        if reader_table.is_supported():
-            return registered_store.open_registered(path, partial(_open_when_free, path, open_engine))
-    engine = _open_when_free(path, open_engine, True)
-    # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
-    if is_being_read(engine):
-        engine.close()
-        engine = _open_when_free(path, open_engine, True)
-    return engine
-
-
-def _open_when_free(
-    path: str, open_engine: Callable[[bool], lmdb.Environment], locks: bool
-) -> lmdb.Environment:
-    """Open LMDB, after another process that is initializing the lock file. That one may have the same pid."""
-    if locks and not _is_open_here(path):
-        wait_for_initialization(path)
-    for _ in range(SAME_PID_MS_MAX):
-        try:
-            return open_engine(locks)
-        except StorageError as error:
-            if error.facts.get("errno") != errno.EAGAIN:
-                raise
-        ThreadWaiter().wait(1)
-    return open_engine(locks)
-
-
-def _open_engine(
-    path: str, candidates: tuple[int, ...], sync: Sync, read_only: bool, max_readers: int, locks: bool
-) -> lmdb.Environment:
-    for index, map_bytes in enumerate(candidates):
-        try:
-            return lmdb.Environment(
-                path,
-                map_size=map_bytes,
-                readonly=read_only,
-                sync=sync != "off",
-                metasync=sync == "full",
-                mode=filesystem.DIRECTORY_MODE,
-                create=False,
-                writemap=False,  # with a writable map, a full disk would kill the process
-                max_readers=max_readers,
-                lock=locks,
-                max_spare_txns=0,  # a cached reader would keep its slot across a fork
-                lib_version=LIB_VERSION,
-            )
-        except lmdb.Error as error:
-            # RLIMIT_AS, a container or an old kernel may reject a large map.
-            no_memory = isinstance(error, lmdb.MemoryError) or error.code == errno.ENOMEM
-            if no_memory and index + 1 < len(candidates):
-                continue
-            raise named(error, path, DATA_FILE) from error
-    raise AssertionError("no map size to try")
-
-
-def _check_complete(path: str, engine: lmdb.Environment) -> None:
-    """Reject a truncated data file. Touching a missing page would kill the process with SIGBUS."""
-    file_bytes_expected = (engine.info()["last_pgno"] + 1) * engine.stat()["psize"]
-    file = os.path.join(path, DATA_FILE)
-    if os.stat(file).st_size >= file_bytes_expected:
-        return
-    # A valid file can be short too: trailing pages that were allocated and freed in one transaction are never
-    # written. Only a walk of the pages can tell the difference.
-    problems = verify_file(path)
-    if problems:
-        raise CorruptStoreError(
-            f"{file} is truncated: expected {file_bytes_expected} bytes ({problems[0]}); restore a backup",
-            path=path,
-            problems=problems[:10],
-        )
-
-
-def verify_file(path: str | os.PathLike[str]) -> list[str]:
-    """Walk the pages of an environment without LMDB and return the problems. There must be no writer."""
-    from lmdb.verify import VerifyError, verify
-
-    try:
-        problems: list[object] = verify(os.path.join(path, DATA_FILE), subdir=False)  # type: ignore[no-untyped-call]
-        messages = [str(problem) for problem in problems]
-        return [] if are_spare_pages(messages) else messages
-    except (VerifyError, OSError) as error:
-        return [str(error)]
+    environments = [reference() for reference in _environments.valuerefs()]
+    return any(
+        other and not other.closed and os.path.realpath(other.location) == real for other in environments
+    )
 
 
 _environments: weakref.WeakValueDictionary[int, Environment] = weakref.WeakValueDictionary()
@@ -844,10 +581,10 @@ _environments: weakref.WeakValueDictionary[int, Environment] = weakref.WeakValue
 def environments_in(location: str) -> list[Environment]:
     """Return this process's open environments that are directly in a cluster directory."""
     real = os.path.realpath(location)
-    found = [reference() for reference in _environments.valuerefs()]
+    environments = [reference() for reference in _environments.valuerefs()]
     return [
         environment
-        for environment in found
+        for environment in environments
         if environment is not None
         and not (environment.closed or environment._forked)
         and os.path.realpath(os.path.dirname(environment.location)) == real

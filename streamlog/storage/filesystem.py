@@ -268,3 +268,20 @@ def prepare_directory(path: AnyPath, data_file: str, read_only: bool) -> None:
             raise NotAStreamlogDirectoryError(f"there is no store in {path}", path=str(path))
         return
     make_directory(path)
+
+
+def remove_files(path: str, *names: str) -> None:
+    """Remove those of the named files that exist in the directory `path`."""
+    for name in names:
+        try:
+            os.unlink(os.path.join(path, name))
+        except FileNotFoundError:
+            pass
+        except OSError as error:
+            raise failed(f"remove {name} in {path}", path, error) from error
+
+
+def remove_tree(path: str) -> None:
+    import shutil
+
+    shutil.rmtree(path, ignore_errors=True)

@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from typing import Final, TypeAlias
 
 from streamlog.storage.checkpoints import Reader, get_extra
-from streamlog.storage.env import EngineError
+from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.keys import (
     CHECKPOINT_BASE,
     FOLD_HEAD,

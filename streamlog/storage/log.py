@@ -43,7 +43,7 @@ from streamlog.storage.checkpoints import get_extra as get_extra
 from streamlog.storage.checkpoints import load_checkpoint as load_checkpoint
 from streamlog.storage.checkpoints import put_checkpoint as put_checkpoint
 from streamlog.storage.checkpoints import put_extra as put_extra
-from streamlog.storage.env import EngineError, WriteTransaction
+from streamlog.storage.env_transactions import EngineError, WriteTransaction
 from streamlog.storage.keys import (
     BATCH_START,
     BATCH_VALUE_PREFIX,
@@ -59,7 +59,7 @@ from streamlog.storage.keys import (
 )
 
 if TYPE_CHECKING:
-    from streamlog.storage.env import Cursor
+    from streamlog.storage.env_transactions import Cursor
 
 # Packs everything before a stored batch's payload in one call: the running maximum and the header prefix.
 _pack_head: Final = Struct(

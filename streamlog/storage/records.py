@@ -30,7 +30,7 @@ from streamlog.errors import CorruptRecordError, InvalidRecordError, Unsupported
 from streamlog.format.batch import parse_batch, parse_header, records_of, single_record_of, single_records_of
 from streamlog.format.single_record_batches import RUN_RECORDS
 from streamlog.record import Record
-from streamlog.storage.env import EngineError
+from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.keys import BATCH_START, pack_key, unpack_key
 from streamlog.storage.log import Reader, corrupt
 
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env import Cursor
+    from streamlog.storage.env_transactions import Cursor
 
 _ATTRIBUTES_LOW: Final = BATCH_START + 22
 _CONTROL: Final = 0x20

@@ -17,12 +17,12 @@ from typing import Final
 
 from streamlog.errors import StorageError
 from streamlog.storage import failed_syncs
-from streamlog.storage.env import remove_files
 from streamlog.storage.filesystem import (
     DATA_FILE,
     DIRECTORY_MODE,
     ENGINE_LOCK,
     STREAMS,
+    remove_files,
     store_names,
     sync_directory,
     translated,

@@ -12,7 +12,8 @@ import msgspec
 
 from streamlog.errors import CorruptStoreError
 from streamlog.storage.checkpoints import get_extra, put_extra
-from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.keys import ENVIRONMENT_LOG_ID
 
 OWN_KIND: Final = 0

@@ -6,7 +6,7 @@
                    offsets and timestamps of the records
 
 A store can be verified while it is in use: the short first phase sees a single commit, and the long second
-phase does not pin pages for long. `env.verify_file` checks LMDB's own pages, and
+phase does not pin pages for long. `env_files.verify_file` checks LMDB's own pages, and
 `cluster.readonly.verification` checks the state that is rebuilt from logs (the folds).
 
 In a log that was never compacted, the batches are contiguous from start to end. A compacted log may have
@@ -25,7 +25,8 @@ import msgspec
 from streamlog.errors import CorruptStoreError, StreamlogError
 from streamlog.format.batch import HEADER_BYTES, Batch, BatchHeader, parse_batch, parse_header
 from streamlog.storage.cleaner import load_cleaner_checkpoint
-from streamlog.storage.env import EngineError, Environment
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.fold_checkpoints import is_piece
 from streamlog.storage.keys import (
     ABORTED_BASE,

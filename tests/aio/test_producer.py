@@ -23,7 +23,7 @@ from streamlog.errors import (
     SerializationError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from tests.aio.loops import in_loop, until, watched
 
 

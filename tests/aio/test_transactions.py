@@ -21,7 +21,7 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from tests.aio.loops import in_loop, watched
 from tests.aio.transacting import OWN, filled, values
 from tests.waiting import SECONDS_MAX

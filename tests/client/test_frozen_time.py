@@ -15,7 +15,7 @@ import streamlog
 import streamlog.aio
 from streamlog import Cluster, Topic
 from streamlog.runtime.clock import Clock, SystemClock
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.testing.moving_clock import MovingClock
 from tests.broker.builders import in_thread
 

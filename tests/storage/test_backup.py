@@ -16,9 +16,10 @@ from streamlog.errors import (
     StoreFullError,
     StreamlogTimeoutError,
 )
-from streamlog.storage import backup, env
+from streamlog.storage import backup, env_files
 from streamlog.storage.backup import consistent_snapshots
-from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot
 
 
 def test_backup_to_a_full_disk_raises_disk_full_error_and_leaves_nothing(
@@ -73,7 +74,7 @@ def test_failed_snapshot_rewrite_leaves_nothing(
     transaction = environment.write()
     transaction.put(b"k", b"v" * (1 << 20))
     transaction.commit()
-    monkeypatch.setattr(env, "MAP_BYTES", (1 << 16,))
+    monkeypatch.setattr(env_files, "MAP_BYTES", (1 << 16,))
     with environment.snapshot() as snapshot, pytest.raises(StoreFullError, match="copy"):
         environment.backup(tmp_path / "copy", snapshot)
     assert not (tmp_path / "copy").exists()

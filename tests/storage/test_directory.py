@@ -21,13 +21,10 @@ from streamlog.errors import (
     StorageError,
     UnsupportedFormatError,
 )
-from streamlog.storage import directory, filesystem, ownership
-from streamlog.storage.directory import (
-    ClusterDirectory,
-    memory_directory,
-    read_format,
-    sweep_memory,
-)
+from streamlog.storage import directory, filesystem, memory_directories, owner_lock, ownership
+from streamlog.storage.directory import ClusterDirectory
+from streamlog.storage.format_file import read_format
+from streamlog.storage.memory_directories import memory_directory, sweep_memory
 from streamlog.storage.ownership import read_owner
 from tests.broker.interrupting import interrupted_at
 
@@ -35,7 +32,8 @@ ROOT = Path(__file__).resolve().parents[2]
 
 HOLDER = """if True:
     import sys
-    from streamlog.storage.directory import ClusterDirectory, memory_directory
+    from streamlog.storage.directory import ClusterDirectory
+    from streamlog.storage.memory_directories import memory_directory
     from pathlib import Path
     if sys.argv[1] == "memory":
         held = memory_directory(shared_memory=sys.argv[2])
@@ -293,7 +291,7 @@ def test_locking_retries_if_the_lock_file_was_removed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another process may remove the file between `open` and `flock`."""
-    real, calls = directory._same_file, []
+    real, calls = owner_lock._same_file, []
 
     def race(descriptor: int, file: str) -> bool:
         calls.append(file)
@@ -301,7 +299,7 @@ def test_locking_retries_if_the_lock_file_was_removed(
             os.unlink(file)
         return real(descriptor, file)
 
-    monkeypatch.setattr(directory, "_same_file", race)
+    monkeypatch.setattr(owner_lock, "_same_file", race)
     opened = ClusterDirectory.open(tmp_path)
     assert len(calls) == 2 and opened.owner().pid == os.getpid()
     with pytest.raises(ClusterLockedError):
@@ -371,7 +369,7 @@ def test_unreadable_lock_file_has_no_owner(tmp_path: Path) -> None:
 def test_memory_directory_is_private_and_removed_on_close(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(directory, "MEMORY_BYTES_MIN", 1)
+    monkeypatch.setattr(memory_directories, "MEMORY_BYTES_MIN", 1)
     first = memory_directory("or/ders", shared_memory=str(tmp_path))
     second = memory_directory(shared_memory=str(tmp_path))
     assert first.path.parent == tmp_path and first.path != second.path
@@ -389,7 +387,7 @@ def test_memory_directory_is_private_and_removed_on_close(
 def test_unclosed_memory_directory_is_removed_on_garbage_collection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(directory, "MEMORY_BYTES_MIN", 1)
+    monkeypatch.setattr(memory_directories, "MEMORY_BYTES_MIN", 1)
     forgotten = memory_directory(shared_memory=str(tmp_path))
     path = forgotten.path
     del forgotten
@@ -403,11 +401,11 @@ def test_small_shared_memory_falls_back_to_the_temp_directory(
 
     (tmp_path / "tmp").mkdir()
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
-    monkeypatch.setattr(directory, "free_bytes", lambda path: 64 << 20)
+    monkeypatch.setattr(memory_directories, "free_bytes", lambda path: 64 << 20)
     opened = memory_directory(shared_memory=str(tmp_path))
     assert opened.path.parent == tmp_path / "tmp"
     opened.close()
-    monkeypatch.setattr(directory, "free_bytes", lambda path: None)
+    monkeypatch.setattr(memory_directories, "free_bytes", lambda path: None)
     opened = memory_directory(shared_memory="/does/not/exist")
     assert opened.path.parent == tmp_path / "tmp"
     opened.close()
@@ -416,12 +414,12 @@ def test_small_shared_memory_falls_back_to_the_temp_directory(
 def test_sweep_removes_only_directories_of_dead_processes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(directory, "_memory_base", str)
+    monkeypatch.setattr(memory_directories, "_memory_base", str)
     (tmp_path / "other").mkdir()
-    holder = Holder("disk", tmp_path / f"{directory.MEMORY_PREFIX}{os.getuid()}-1-aaaa")
-    dead = Holder("disk", tmp_path / f"{directory.MEMORY_PREFIX}{os.getuid()}-2-bbbb")
+    holder = Holder("disk", tmp_path / f"{memory_directories.MEMORY_PREFIX}{os.getuid()}-1-aaaa")
+    dead = Holder("disk", tmp_path / f"{memory_directories.MEMORY_PREFIX}{os.getuid()}-2-bbbb")
     (dead.path / "metadata").mkdir()
-    unlocked = tmp_path / f"{directory.MEMORY_PREFIX}{os.getuid()}-3-cccc"
+    unlocked = tmp_path / f"{memory_directories.MEMORY_PREFIX}{os.getuid()}-3-cccc"
     unlocked.mkdir()
     try:
         dead.kill()
@@ -437,8 +435,8 @@ def test_sweep_removes_only_directories_of_dead_processes(
 def test_creation_retries_if_a_sweep_happens_before_locking(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(directory, "_memory_base", lambda shared_memory: str(tmp_path))
-    real, calls = directory._lock, []
+    monkeypatch.setattr(memory_directories, "_memory_base", lambda shared_memory: str(tmp_path))
+    real, calls = memory_directories.acquire_lock, []
 
     def swept(path: str, create: bool = True) -> int:
         calls.append(path)
@@ -446,7 +444,7 @@ def test_creation_retries_if_a_sweep_happens_before_locking(
             os.rmdir(path)
         return real(path, create)
 
-    monkeypatch.setattr(directory, "_lock", swept)
+    monkeypatch.setattr(memory_directories, "acquire_lock", swept)
     opened = memory_directory()
     assert len(calls) == 2 and opened.location == calls[1]
     opened.close()

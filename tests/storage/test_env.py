@@ -34,7 +34,8 @@ from streamlog.errors import (
     UnsupportedFormatError,
 )
 from streamlog.storage import filesystem
-from streamlog.storage.env import MAP_BYTES, Environment, verify_file
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import MAP_BYTES, verify_file
 from streamlog.storage.statistics import PIDS_MAX
 from tests.storage.builders import environment_in
 

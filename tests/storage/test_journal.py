@@ -25,7 +25,9 @@ from streamlog.errors import (
 )
 from streamlog.runtime import ThreadedRuntime
 from streamlog.storage import durable_snapshots, filesystem, journal, journal_format, log, recovery
-from streamlog.storage.env import Environment, WriteTransaction, verify_file
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import verify_file
+from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.journal import Journal
 from streamlog.storage.journal_inspection import inspect
 from tests.waiting import until

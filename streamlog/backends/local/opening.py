@@ -20,7 +20,9 @@ from streamlog.config import ClusterConfig
 from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger, Runtime, forks
-from streamlog.storage.directory import ClusterDirectory, absolute, locked_error, memory_directory
+from streamlog.storage.directory import ClusterDirectory, absolute
+from streamlog.storage.memory_directories import memory_directory
+from streamlog.storage.owner_lock import locked_error
 
 if TYPE_CHECKING:
     from streamlog.backends.local.reader_cluster import ReaderCluster

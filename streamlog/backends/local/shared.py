@@ -59,8 +59,9 @@ from streamlog.runtime import (
 )
 from streamlog.runtime.greenlets import ThreadKind
 from streamlog.storage import guests
-from streamlog.storage.directory import ClusterDirectory, locked_error
-from streamlog.storage.env import Sync
+from streamlog.storage.directory import ClusterDirectory
+from streamlog.storage.env_files import Sync
+from streamlog.storage.owner_lock import locked_error
 from streamlog.storage.ownership import live_owner, read_owner
 from streamlog.version import VERSION
 

@@ -16,7 +16,8 @@ from streamlog.client.cluster.registry import OpenCluster, identity, registry
 from streamlog.cluster.sharing.terms import check_brokers, check_terms
 from streamlog.errors import ConfigError, InvalidRequestError
 from streamlog.runtime import Runtime, forks, new_process_lock
-from streamlog.storage.directory import absolute, locked_error
+from streamlog.storage.directory import absolute
+from streamlog.storage.owner_lock import locked_error
 
 if TYPE_CHECKING:
     from streamlog.client.admin import Admin

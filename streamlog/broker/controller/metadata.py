@@ -49,7 +49,8 @@ from streamlog.format import batch as batches
 from streamlog.record import Record
 from streamlog.runtime import Runtime
 from streamlog.storage import log
-from streamlog.storage.env import Environment, Snapshot, WriteTransaction
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.fold_checkpoints import load_fold
 from streamlog.storage.keys import BATCH_START, CheckpointKind, pack_key
 

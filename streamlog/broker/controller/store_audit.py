@@ -23,14 +23,17 @@ import msgspec
 from streamlog.broker.controller.metadata import METADATA_LOG_ID
 from streamlog.errors import CorruptRecordError, CorruptStoreError
 from streamlog.storage import log
-from streamlog.storage.env import DATA_FILE, EngineError, Environment, has_data
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import has_data
+from streamlog.storage.env_transactions import EngineError
+from streamlog.storage.filesystem import DATA_FILE
 from streamlog.storage.keys import pack_key
 from streamlog.storage.stamps import NO_VERSION, Stamp, read_stamp, recorded_kind
 
 if TYPE_CHECKING:
     from streamlog.core.cluster.cluster_image import ClusterImage, PartitionImage
     from streamlog.storage.directory import ClusterDirectory
-    from streamlog.storage.env import Snapshot
+    from streamlog.storage.env_transactions import Snapshot
 
 NAMES_SHOWN_MAX: Final = 5
 

@@ -35,7 +35,8 @@ from streamlog.storage.keys import ENVIRONMENT_LOG_ID, pack_key
 if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.broker.partitions.drafts import PartitionDraft
-    from streamlog.storage.env import Environment, Snapshot, WriteTransaction
+    from streamlog.storage.env import Environment
+    from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 
 _NOTHING: Final = pack_key(ENVIRONMENT_LOG_ID, 0)
 """A dummy key that is written and deleted in the same transaction, to force a commit."""

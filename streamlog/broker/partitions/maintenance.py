@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.config import ClusterConfig
     from streamlog.storage import cleaner
-    from streamlog.storage.env import WriteTransaction
+    from streamlog.storage.env_transactions import WriteTransaction
     from streamlog.storage.fold_checkpoints import Entry
 
 

@@ -36,7 +36,8 @@ from streamlog.format.batch import Batch
 from streamlog.format.batch_header import CODEC_MASK, CONTROL, NO_TIMESTAMP
 from streamlog.format.compression import CODECS
 from streamlog.storage import log
-from streamlog.storage.env import Environment, Snapshot, WriteTransaction
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.keys import CheckpointKind
 
 if TYPE_CHECKING:

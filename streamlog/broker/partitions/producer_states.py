@@ -34,7 +34,7 @@ from streamlog.storage import log
 from streamlog.storage.aborted import delete_aborted, put_aborted
 from streamlog.storage.checkpoints import Reader
 from streamlog.storage.cleaned_transactions import AbortedTransaction
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.keys import CheckpointKind, checkpoint_key
 
 if TYPE_CHECKING:

@@ -32,7 +32,8 @@ from streamlog.errors import (
 from streamlog.format.batch import Batch
 from streamlog.record import OffsetAndTimestamp
 from streamlog.storage import log
-from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot
 
 if TYPE_CHECKING:
     from streamlog.config import TopicConfig

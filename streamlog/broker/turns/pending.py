@@ -18,7 +18,7 @@ from streamlog.errors import StreamlogTimeoutError
 if TYPE_CHECKING:
     from streamlog.broker.turns.turn import RequestHandler
     from streamlog.runtime import Waiter
-    from streamlog.storage.env import WriteTransaction
+    from streamlog.storage.env_transactions import WriteTransaction
 
 DEFER: Final = object()
 """Returned by `_decide` to postpone a request that must see the result of the current turn."""

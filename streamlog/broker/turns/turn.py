@@ -54,7 +54,8 @@ from streamlog.errors import (
     StreamlogTimeoutError,
 )
 from streamlog.runtime import Runtime, call_in_thread, holds_lock, interrupts_lock_holder
-from streamlog.storage.env import Environment, WriteTransaction
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import WriteTransaction
 
 if TYPE_CHECKING:
     from types import FrameType

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns, Fields
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env import Snapshot
+    from streamlog.storage.env_transactions import Snapshot
 
 UNKNOWN_OFFSET: Final = -1
 FIRST_FETCH_BYTES: Final = 64 * 1024

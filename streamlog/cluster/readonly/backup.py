@@ -22,9 +22,11 @@ from streamlog.cluster.readonly.owned_stores import with_owned_stores
 from streamlog.cluster.readonly.stores import audit_snapshots
 from streamlog.errors import ClosedError, CorruptStoreError, StorageError
 from streamlog.storage.backup import consistent_snapshots
-from streamlog.storage.directory import ClusterDirectory, read_format
-from streamlog.storage.env import Environment, has_data
+from streamlog.storage.directory import ClusterDirectory
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import failed, is_new, sync_directory
+from streamlog.storage.format_file import read_format
 
 if TYPE_CHECKING:
     from streamlog.broker.controller.store_audit import Fault

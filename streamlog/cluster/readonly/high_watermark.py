@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from streamlog.cluster.readonly.stores import Stores
     from streamlog.core.cluster.cluster_image import PartitionImage
     from streamlog.core.replica.replica import ReplicaState
-    from streamlog.storage.env import Snapshot
+    from streamlog.storage.env_transactions import Snapshot
 
 
 def replicated_end(

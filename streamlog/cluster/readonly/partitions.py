@@ -26,7 +26,7 @@ from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import LeaderNotAvailableError
 from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.runtime import Lock, Runtime
-from streamlog.storage.env import Snapshot
+from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.fold_checkpoints import load_fold
 
 if TYPE_CHECKING:

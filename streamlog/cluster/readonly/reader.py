@@ -63,7 +63,8 @@ from streamlog.metrics import Meter, MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime, forks
 from streamlog.storage import log
 from streamlog.storage.directory import ClusterDirectory
-from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.ownership import Owner, live_owner
 from streamlog.storage.verification import Dumped, dump_slices
 

@@ -24,7 +24,8 @@ from streamlog.errors import ClosedError, CorruptRecordError, CorruptStoreError,
 from streamlog.storage import log
 from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.directory import ClusterDirectory
-from streamlog.storage.env import Environment, Snapshot
+from streamlog.storage.env import Environment
+from streamlog.storage.env_transactions import Snapshot
 from streamlog.storage.filesystem import can_register_reader
 from streamlog.storage.permissions import give_away
 

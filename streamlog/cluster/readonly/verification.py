@@ -39,7 +39,8 @@ from streamlog.record import TopicPartition
 from streamlog.runtime import new_lock
 from streamlog.storage import log
 from streamlog.storage.directory import absolute
-from streamlog.storage.env import Environment, verify_file
+from streamlog.storage.env import Environment
+from streamlog.storage.env_files import verify_file
 from streamlog.storage.filesystem import BROKER_PREFIX, METADATA, translated
 from streamlog.storage.fold_checkpoints import load_fold
 from streamlog.storage.journal_format import JOURNAL_FILE

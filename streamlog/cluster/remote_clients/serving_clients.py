@@ -46,7 +46,8 @@ if TYPE_CHECKING:
     from streamlog.core.share.share_events import ConfigureShareGroup
     from streamlog.core.share.share_state import ShareSettings
     from streamlog.storage.cleaned_transactions import AbortedTransaction
-    from streamlog.storage.env import Environment, Snapshot
+    from streamlog.storage.env import Environment
+    from streamlog.storage.env_transactions import Snapshot
 
 MAGIC_AT: Final = BATCH_START + 16
 NO_EPOCH: Final = -1

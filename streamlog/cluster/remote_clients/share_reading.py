@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from streamlog.broker.broker import Broker
     from streamlog.broker.partitions.partition import Partition
     from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.storage.env import Snapshot
+    from streamlog.storage.env_transactions import Snapshot
 
 BATCHES_MAX: Final = 2_000
 """The number of batches of one partition that a plan inspects, so that it does not delay other clients."""

@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from streamlog.core.cluster.cluster_image import PartitionImage, TopicImage
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.runtime import Runtime
-    from streamlog.storage.env import Snapshot
+    from streamlog.storage.env_transactions import Snapshot
 
 ResultT = TypeVar("ResultT")
 READ_METRICS: Final = (

@@ -30,7 +30,7 @@ from streamlog.errors import (
 )
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.storage import log
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.keys import CheckpointKind
 from tests.broker.builders import batch_of, in_thread, opened, produce
 from tests.broker.coordinators.group_requests import T0, Clocked, join, sync

@@ -23,7 +23,7 @@ from streamlog.core.group import group_events as events
 from streamlog.core.group.group_records import encode_offset_key
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.storage import fold_checkpoints
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.storage.fold_checkpoints import PIECE_BYTES_MAX, load_fold
 from tests.broker.builders import opened
 from tests.waiting import until

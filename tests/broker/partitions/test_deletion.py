@@ -19,7 +19,7 @@ from streamlog.cluster.cluster import BrokerCluster
 from streamlog.core.replica.replica import ReplicaState
 from streamlog.errors import StoreFullError
 from streamlog.storage import log
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from streamlog.testing import Simulation
 from tests.broker.builders import opened, produce, values_of
 

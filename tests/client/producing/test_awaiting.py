@@ -15,7 +15,7 @@ import pytest
 import streamlog
 from streamlog.client.producing.producer_batch import SendFuture
 from streamlog.errors import RecordTooLargeError, StreamlogTimeoutError, UnknownNameError
-from streamlog.storage.env import WriteTransaction
+from streamlog.storage.env_transactions import WriteTransaction
 from tests.aio.loops import until
 
 
