@@ -230,6 +230,27 @@ def test_library_follows_the_rule(rule: Rule) -> None:
     assert not complaints, "\n".join(complaints)
 
 
+def imports_from_test_files(source: str) -> list[str]:
+    """Return the test files from which names are imported. Importing a whole file, to rerun its tests, is allowed."""
+    return re.findall(r"^ *from ((?:\w*\.)*test_\w+) import ", source, re.MULTILINE)
+
+
+def test_shared_helpers_are_in_support_modules() -> None:
+    complaints = [
+        f"{file.relative_to(ROOT)} imports from {module}: move the helper to a module without tests"
+        for file in sorted((ROOT / "tests").rglob("*.py"))
+        for module in imports_from_test_files(file.read_text(encoding="utf-8"))
+    ]
+    assert not complaints, "\n".join(complaints)
+
+
+def test_imports_from_test_files_are_detected() -> None:
+    source = (
+        "from tests.sql.test_a import rows\ndef f():\n    from .test_b import x\nfrom tests.aio import test_c"
+    )
+    assert imports_from_test_files(source) == ["tests.sql.test_a", ".test_b"]
+
+
 def import_graph(sources: dict[str, str]) -> dict[str, set[str]]:
     """Map each module to the modules that it imports at run time."""
     names = {path: "streamlog." + path.removesuffix(".py").replace("/", ".") for path in sources}

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from tests.docs.test_snippets import ROOT, Section, run_section, sections
+from tests.docs.snippets import ROOT, Section, run_section, sections
 
 PROGRAMS = [
     section
@@ -25,7 +25,7 @@ PROGRAMS = [
 @pytest.fixture(params=["through the listener", "on Apache Kafka"])
 def elsewhere(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     """Yield the kafka:// URL of a listener or of a real Kafka broker."""
-    monkeypatch.setattr("tests.docs.test_snippets.close_all", lambda: None)  # keep other clusters open
+    monkeypatch.setattr("tests.docs.snippets.close_all", lambda: None)  # keep other clusters open
     if request.param == "on Apache Kafka":
         yield request.getfixturevalue("url")
         return
