@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 import msgspec
@@ -27,7 +27,7 @@ class Sink:
     waits_for_records = False
     """Whether the sink implements `write_if_complete`, because a row may precede the row that it references."""
     uses_places = True
-    """Whether `write_from` needs its `places` argument. Otherwise it is empty."""
+    """Whether `write_from` needs its second argument. Otherwise that is empty."""
     reads: str | None = None
     """The form into which registered data is decoded: `"json"`, `"columns"`, or `None` to leave it as it is."""
     stores_keys_as_text = False
@@ -39,21 +39,15 @@ class Sink:
     batch_limits: BatchLimits | None = None
     """The size up to which polled records are buffered, for a sink that writes one file per call."""
 
-    def write_from(self, records: list[Record], places: list[str]) -> None:
-        """Write records. `places` identifies the partition of each one, and is unique across clusters."""
-        raise NotImplementedError
-
-    def positions(self) -> Mapping[str, int]:
-        """Return the next offset for each position key."""
-        raise NotImplementedError
-
-    def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write records and positions atomically. After `Refused`, which writes nothing, the rest is retried."""
-        raise NotImplementedError
-
-    def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
-        """Like `write`, but write nothing and return `False` if later records might complete the batch."""
-        raise NotImplementedError
+    # A sink has only those of these methods that it implements, since users' wrappers test for them.
+    write_from: Callable[[list[Record], list[str]], None]
+    """Write records. The second argument identifies the partition of each one, uniquely across clusters."""
+    positions: Callable[[], Mapping[str, int]]
+    """Return the next offset for each position key."""
+    write: Callable[[list[Record], Mapping[str, int]], None]
+    """Write records and positions atomically. After `Refused`, which writes nothing, the rest is retried."""
+    write_if_complete: Callable[[list[Record], Mapping[str, int]], bool]
+    """Like `write`, but write nothing and return `False` if later records might complete the batch."""
 
     def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
         """Inspect the records before `positions`. They are read on demand; `None` represents deleted ones."""
