@@ -22,19 +22,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.connectors.running.refusals import Refusals, Refused, RefusedRecordError
-from streamlog.errors import (
-    CommitFailedError,
-    ConnectorError,
-    DeliveryError,
-    DiskFullError,
-    IllegalStateError,
-    InvalidProducerEpochError,
-    ProducerFencedError,
-    StreamlogError,
-    StreamlogTimeoutError,
-    TransactionAbortableError,
-)
+from streamlog.connectors.running.refusals import Refusals
+from streamlog.errors import ConnectorError, IllegalStateError, InvalidProducerEpochError, ProducerFencedError
 from streamlog.errors.redacting import describe_error
 from streamlog.runtime import ERROR, INFO, WARNING, Logger
 
@@ -52,25 +41,8 @@ TOPICS_READ: Final[ContextVar[tuple[str, ...]]] = ContextVar("topics_read", defa
 """The topics read by this thread's sink connector. The thread's log records must not be sent to them."""
 IS_STOPPING: Final[ContextVar[Callable[[], bool]]] = ContextVar("is_stopping", default=lambda: False)
 """Returns whether this thread's connector was asked to stop, for sources and sinks that block."""
-RETRY_MS: Final = 300
 STOP_MS_MAX: Final = 30_000
 """Maximum time that `stop` waits for a source or sink function to return."""
-
-_PERMANENT: Final = (
-    *(ArithmeticError, AssertionError, AttributeError, ImportError, LookupError, MemoryError, NameError),
-    *(RuntimeError, SyntaxError, TypeError, ValueError, Refused, RefusedRecordError),
-)
-"""Errors that a retry cannot fix. The errors of network and database libraries are not among them."""
-_TRANSIENT: Final = (
-    *(CommitFailedError, DeliveryError, DiskFullError, StreamlogTimeoutError, TransactionAbortableError),
-)
-
-
-def is_retriable(error: Exception) -> bool:
-    """Return whether the operation that raised `error` may succeed if it is retried."""
-    if isinstance(error, StreamlogError):
-        return error.retriable or isinstance(error, _TRANSIENT)
-    return not isinstance(error, _PERMANENT)
 
 
 def has_assignment(consumer: Consumer) -> bool:
@@ -118,7 +90,7 @@ class Connector:
         self._thread: ThreadTask | None = None
         self.is_paused = False
         self.is_stopping = False
-        self._retry_ms = 0
+        self._failures = 0
         self._failing_since_ms = 0
 
     @property
@@ -155,7 +127,7 @@ class Connector:
             raise IllegalStateError(f"connector {self.name!r} is still running; stop it first")
         self.is_stopping = False
         self.error = self.failure = None
-        self._retry_ms = 0
+        self._failures = 0
         is_runner = self.standby is None or self.standby.lock.acquire()
         self.state = STANDBY if not is_runner else PAUSED if self.is_paused else RUNNING
         self._thread = self._runtime.spawn(
@@ -243,8 +215,8 @@ class Connector:
 
     def succeed(self, count: int) -> None:
         self.records += count
-        if self._retry_ms:
-            self._retry_ms = 0
+        if self._failures:
+            self._failures = 0
             self.error = None
             self.state = RUNNING
             self._log.log(INFO, "connector %s has recovered", self.name)
@@ -252,16 +224,19 @@ class Connector:
     def _pause_after(self, error: Exception) -> int:
         """Return the backoff in milliseconds, or re-raise `error` if it should not be retried."""
         now_ms = self._runtime.clock.monotonic_ms()
-        if not self._retry_ms:
+        if not self._failures:
             self._failing_since_ms = now_ms
-        timeout_ms = self._options.errors_retry_timeout
-        requested_ms: int = getattr(error, "retry_after_ms", 0)
-        if not is_retriable(error) or 0 <= timeout_ms <= now_ms + requested_ms - self._failing_since_ms:
+        delay_ms = self.refusals.policy.retry_delay_ms(
+            error,
+            self._failures + 1,
+            failing_ms=now_ms - self._failing_since_ms,
+            requested_ms=getattr(error, "retry_after_ms", 0),
+        )
+        if delay_ms is None:
             raise error
         if self.is_stopping:
             return 0
-        self._retry_ms = min(self._retry_ms * 2 or RETRY_MS, self._options.errors_retry_delay_max_ms)
-        delay_ms = max(self._retry_ms, requested_ms)
+        self._failures += 1
         self.error = describe_error(error)
         self.state = RETRYING
         self._log.log(
