@@ -1,21 +1,7 @@
-"""Versions of the SQL rules. A stored definition keeps the rules that it was created with.
+"""The SQL rules that differ between releases. A stored definition keeps the rules that it was created with.
 
-Version   Changes
-1         The first version.
-2         Columns and fields take precedence over the pseudo-columns `key`, `value` and `headers`.
-          A literal such as 7.95 is exact in arithmetic with a DECIMAL.
-          The key formats JSON and DELIMITED differ from the default format.
-          Windows use a column named `rowtime`, and CSV column types are applied.
-          Quotients and some functions have other types or spellings; see `functions.first_version`.
-3         DATE + INTERVAL is a DATE or a TIMESTAMP instead of ANY.
-          JSON values that a query does not change keep their bytes.
-          Keys from undeclared dates, times and decimals have no quotes.
-4         Columns whose names differ only in case are distinct, and TIMESTAMPDIFF counts complete units.
-5         All sums of floating-point numbers over a table are exact, and DISTINCT keeps NULL in every query.
-          NaN equals NaN, `*` merges the columns of USING, and RANGE over a DATE needs an INTERVAL.
-6         -0.0 within an ARRAY, MAP or STRUCT is the same key as 0.0.
-7         A Decimal parameter has the precision and scale of the same literal.
-8         Over a table, wide moving statistics and moving sums of distinct DOUBLEs are rounded only once.
+Its state, its keys and the types of its result were built with them, so changing one would corrupt a running query.
+The catalogue stores only the version. To change a rule, name it here and enable it in the next release's instance.
 """
 
 from __future__ import annotations
@@ -25,20 +11,75 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
+from msgspec import Struct
 from msgspec.structs import replace
 
-from streamlog.sql import syntax
-from streamlog.sql.parsing.tree_transforms import changed
 
-FIRST_SEMANTICS: Final = 1
-SECOND_SEMANTICS: Final = 2
-THIRD_SEMANTICS: Final = 3
-FOURTH_SEMANTICS: Final = 4
-FIFTH_SEMANTICS: Final = 5
-SIXTH_SEMANTICS: Final = 6
-SEVENTH_SEMANTICS: Final = 7
-SEMANTICS: Final = 8
-"""The version for new definitions, and for queries that are not stored."""
+class Semantics(Struct, frozen=True, eq=False):
+    """The rules of one release. Test a rule by its name, never by the version."""
+
+    version: int
+    columns_hide_pseudo_columns: bool = False  # `key`, `value` and `headers`
+    exact_literals: bool = False  # 7.95 is exact in arithmetic with a DECIMAL
+    scaled_quotients: bool = False  # a DECIMAL quotient is rounded to the scale of its type
+    precise_function_types: bool = False  # see `functions.registry`
+    distinct_key_formats: bool = False  # JSON and DELIMITED differ from the default key format
+    normalized_number_keys: bool = False  # 7.5 and 7.50 are one key, and so are -0.0 and 0.0
+    windows_use_rowtime_column: bool = False
+    applies_csv_types: bool = False
+    nested_queries: bool = False  # without them, ORDER BY is ignored
+    typed_date_arithmetic: bool = False  # DATE + INTERVAL is a DATE or a TIMESTAMP instead of ANY
+    copies_json_values: bool = False  # values that a query does not change keep their bytes
+    unquoted_undeclared_keys: bool = False  # for dates, times and decimals, as if they were declared
+    normalized_nested_zeros: bool = False  # -0.0 within an ARRAY, MAP or STRUCT is the same key as 0.0
+    converts_join_keys: bool = False  # where equal values of ANY or of nested types are spelled differently
+    names_keep_case: bool = False  # columns whose names differ only in case are distinct
+    timestampdiff_counts_complete_units: bool = False  # instead of the boundaries between units
+    exact_float_aggregates: bool = False  # sums and moving statistics over a table are rounded only once
+    aggregates_keep_scale: bool = False  # over a stream, decimals are not padded to the scale of their type
+    distinct_keeps_null: bool = False
+    nan_equals_nan: bool = False
+    star_merges_using_columns: bool = False
+    date_range_needs_interval: bool = False  # otherwise a number in RANGE counts milliseconds
+    scaled_decimal_parameters: bool = False  # a Decimal has the precision and scale of the same literal
+
+
+VERSION_1: Final = Semantics(1)
+VERSION_2: Final = replace(
+    VERSION_1,
+    version=2,
+    columns_hide_pseudo_columns=True,
+    exact_literals=True,
+    scaled_quotients=True,
+    precise_function_types=True,
+    distinct_key_formats=True,
+    normalized_number_keys=True,
+    windows_use_rowtime_column=True,
+    applies_csv_types=True,
+    nested_queries=True,
+)
+VERSION_8: Final = replace(
+    VERSION_2,
+    version=8,
+    typed_date_arithmetic=True,
+    copies_json_values=True,
+    unquoted_undeclared_keys=True,
+    normalized_nested_zeros=True,
+    converts_join_keys=True,
+    names_keep_case=True,
+    timestampdiff_counts_complete_units=True,
+    exact_float_aggregates=True,
+    aggregates_keep_scale=True,
+    distinct_keeps_null=True,
+    nan_equals_nan=True,
+    star_merges_using_columns=True,
+    date_range_needs_interval=True,
+    scaled_decimal_parameters=True,
+)
+RELEASED: Final = {semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8)}
+SEMANTICS: Final = VERSION_8
+"""The rules for new definitions, and for queries that are not stored."""
+FIRST_SEMANTICS: Final = VERSION_1
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 
 
@@ -57,65 +98,3 @@ def noting_outdated() -> Iterator[list[str]]:
         yield effects
     finally:
         _outdated.reset(token)
-
-
-def with_semantics(query: syntax.Query, semantics: int) -> syntax.Query:
-    """Rewrite a stored query so that it computes the types that its state was built with."""
-    if semantics <= SIXTH_SEMANTICS:
-        query = changed(query, _as_sixth_version)
-    if semantics <= FOURTH_SEMANTICS:
-        query = changed(query, _as_fourth_version)
-    if semantics <= THIRD_SEMANTICS:
-        query = changed(query, _as_third_version)
-    if semantics <= SECOND_SEMANTICS:
-        query = changed(query, _with_untyped_dates)
-    if semantics == FIRST_SEMANTICS:
-        query = changed(query, _as_first_version)
-    return query
-
-
-def _as_sixth_version(node: syntax.Node) -> syntax.Node | None:
-    return replace(node, is_first_version=True) if isinstance(node, syntax.Parameter) else None
-
-
-def _as_fourth_version(node: syntax.Node) -> syntax.Node | None:
-    marked: syntax.Node
-    if isinstance(node, (syntax.Binary, syntax.Over)) and node.is_first_version:
-        return None
-    if isinstance(node, syntax.Over) or (isinstance(node, syntax.Binary) and node.operator in ("=", "<>")):
-        marked = replace(node, is_first_version=True)
-    elif isinstance(node, syntax.Join) and node.using:  # The parser has added its conditions to ON.
-        marked = replace(node, using=())
-    else:
-        return None
-    return changed(marked, _as_fourth_version)  # type: ignore[no-any-return]
-
-
-def _as_third_version(node: syntax.Node) -> syntax.Node | None:
-    marked: syntax.Node
-    if isinstance(node, syntax.Query) and not node.ignores_case:
-        marked = replace(node, ignores_case=True)
-    elif isinstance(node, syntax.Call) and node.name == "TIMESTAMPDIFF" and not node.counts_boundaries:
-        marked = replace(node, counts_boundaries=True)
-        note_outdated("TIMESTAMPDIFF counts the boundaries between units instead of complete units")
-    else:
-        return None
-    return changed(marked, _as_third_version)  # type: ignore[no-any-return]
-
-
-def _with_untyped_dates(node: syntax.Node) -> syntax.Node | None:
-    if isinstance(node, syntax.Binary) and node.operator in ("+", "-"):
-        left, right = changed((node.left, node.right), _with_untyped_dates)
-        return replace(node, left=left, right=right, is_first_version=True)
-    return None
-
-
-def _as_first_version(node: syntax.Node) -> syntax.Node | None:
-    if isinstance(node, syntax.Literal):
-        return replace(node, digits="")
-    if isinstance(node, syntax.Call):
-        return replace(node, arguments=changed(node.arguments, _as_first_version), is_first_version=True)
-    if isinstance(node, syntax.Binary) and node.operator == "/":
-        left, right = changed((node.left, node.right), _as_first_version)
-        return replace(node, left=left, right=right, is_first_version=True)
-    return None

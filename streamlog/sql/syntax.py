@@ -1,4 +1,7 @@
-"""Syntax tree nodes for statements and expressions. Nodes are immutable and record their position."""
+"""Syntax tree nodes for statements and expressions. Nodes are immutable and record their position.
+
+A node whose meaning differs between releases has the field `semantics`. See `tree_transforms.with_semantics`.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +9,7 @@ from typing import TYPE_CHECKING, Union
 
 import msgspec
 
+from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
@@ -34,8 +38,7 @@ class Parameter(Node, frozen=True):
     """A `?` placeholder, whose value is passed separately from the SQL text."""
 
     number: int
-    is_first_version: bool = False
-    """Whether a Decimal has a type without precision and scale, as in queries stored by earlier releases."""
+    semantics: Semantics = SEMANTICS
 
 
 class Name(Node, frozen=True):
@@ -56,10 +59,7 @@ class Star(Node, frozen=True):
 class Call(Node, frozen=True):
     name: str
     arguments: tuple[Expression, ...]
-    is_first_version: bool = False
-    """Whether the node belongs to a query that was stored with the first version of the rules."""
-    counts_boundaries: bool = False
-    """Whether this TIMESTAMPDIFF was stored when it meant DATE_DIFF."""
+    semantics: Semantics = SEMANTICS
 
 
 class Unary(Node, frozen=True):
@@ -71,8 +71,7 @@ class Binary(Node, frozen=True):
     operator: str
     left: Expression
     right: Expression
-    is_first_version: bool = False
-    """Whether the node belongs to a query that was stored with the first rule for its operator."""
+    semantics: Semantics = SEMANTICS
 
 
 class Between(Node, frozen=True):
@@ -176,8 +175,7 @@ class Over(Node, frozen=True):
     """For RANGE with an offset, the frame as offsets from the row's ORDER BY value. An INTERVAL is in ms."""
     has_number: bool = False
     """Whether an offset of `span` is written as a number other than 0, instead of an INTERVAL."""
-    is_first_version: bool = False
-    """Whether the node belongs to a query that was stored when such a number was accepted for a DATE."""
+    semantics: Semantics = SEMANTICS
     window: str | None = None
     """The name in `OVER name`, until the parser replaces it with its definition."""
 
@@ -301,8 +299,7 @@ class Query(Node, frozen=True):
     """The default grace period of a continuous query."""
     retention_ms: int | None = None
     """The lifetime of the state of a continuous query that no window or time range limits."""
-    ignores_case: bool = False
-    """Whether the query was stored when names that differ only in case counted as the same."""
+    semantics: Semantics = SEMANTICS
 
 
 # -- statements ------------------------------------------------------------------------------------------

@@ -66,7 +66,12 @@ def test_stored_group_by_of_an_untyped_date_resumes(cluster, monkeypatch):
 
     def as_second_version(self, text, query, parameters, before=None, *others):
         return plan(
-            self, text, query, parameters, before or planner.CatalogueEntry(None, semantics=2), *others
+            self,
+            text,
+            query,
+            parameters,
+            before or planner.CatalogueEntry(None, semantics_version=2),
+            *others,
         )
 
     with monkeypatch.context() as patch:

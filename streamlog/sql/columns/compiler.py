@@ -34,7 +34,6 @@ from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
-from streamlog.sql.functions import first_version
 from streamlog.sql.functions.constants import check_constants
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.operators import (
@@ -43,6 +42,7 @@ from streamlog.sql.functions.operators import (
     distinct,
     divide_decimals,
     divide_parts,
+    divide_unscaled,
     equal_doubles,
     is_in,
     item,
@@ -181,8 +181,8 @@ class Compiler:
             raise self.scope.error(node, message)
         name, value = f"p{node.number}", self.scope.parameters[node.number]
         self.names[name] = value
-        found = type_of_value(value) if node.is_first_version else type_of_parameter(value)
-        if found == UNKNOWN and value is not None:
+        type = type_of_parameter(value) if node.semantics.scaled_decimal_parameters else type_of_value(value)
+        if type == UNKNOWN and value is not None:
             warn(
                 [
                     ResultWarning(
@@ -190,7 +190,7 @@ class Compiler:
                     )
                 ]
             )
-        return CompiledExpression(name, found, value is None)
+        return CompiledExpression(name, type, value is None)
 
     def name(self, node: syntax.Name) -> CompiledExpression:
         for names in reversed(self._locals):
@@ -240,7 +240,7 @@ class Compiler:
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
-            if sign in ("=", "<>") and not node.is_first_version and all(map(_can_be_nan, nodes, both)):
+            if sign in ("=", "<>") and node.semantics.nan_equals_nan and all(map(_can_be_nan, nodes, both)):
                 equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"
                 return self._made(both, equal.format, BOOLEAN)
             if _is_same_kind(left.type, right.type):
@@ -252,7 +252,7 @@ class Compiler:
         is_in_days = moves_date and self._is_in_days(node.right if left.type.name == "DATE" else node.left)
         moving = type_of_moving(sign, left.type, right.type, is_in_days)
         if moving is not None:
-            if moves_date and node.is_first_version:
+            if moves_date and not node.semantics.typed_date_arithmetic:
                 moving = UNKNOWN
             elif moves_date and not is_in_days:
                 call = f"{self.value(promoted)}({call('{}', '{}')}, {self.value(moving)})".format
@@ -266,7 +266,7 @@ class Compiler:
         if sign == "/" and type.name == "DOUBLE":  # Avoid integer division for ints in a DOUBLE column.
             call = f"{self.value(divide_parts)}({{}}, {{}})".format
         elif sign == "/" and type.scale is not None:
-            divide = first_version.divide_decimals if node.is_first_version else divide_decimals
+            divide = divide_decimals if node.semantics.scaled_quotients else divide_unscaled
             call = f"{self.value(divide)}({{}}, {{}}, {self.value(type)})".format
         made = self._made(both, call, type, makes_null=True)
         if type.name in _INTEGERS and (
@@ -388,8 +388,8 @@ class Compiler:
         if not node.values:  # A subquery returned no rows.
             return CompiledExpression(f"({node.is_not})", BOOLEAN, False)
         constants = [self.constant(value) for value in node.values]
-        for value, found in zip(node.values, values, strict=True):
-            self._check_comparable(value, operand.type, found.type)
+        for value, function in zip(node.values, values, strict=True):
+            self._check_comparable(value, operand.type, function.type)
         kinds = set(map(type, constants))
         is_integer = operand.type.name in _INTEGERS and operand.is_sure
         if (kinds == {str} and operand.type == STRING) or (kinds == {int} and is_integer):
@@ -410,14 +410,14 @@ class Compiler:
             return CompiledExpression(f"{self.value(like)}({sources})", BOOLEAN)
         name, match = self.temporary(), self.temporary()
         made = f"{self.value(like_pattern)}({pattern.source}, {escape}, {node.ignores_case})"
-        found = f"{match}.fullmatch({name}) is {'None' if node.is_not else 'not None'}"
+        function = f"{match}.fullmatch({name}) is {'None' if node.is_not else 'not None'}"
         nothing = f"({name} := {operand.source}) is None or ({match} := {made}) is None"
-        return CompiledExpression(f"(None if {nothing} else {found})", BOOLEAN)
+        return CompiledExpression(f"(None if {nothing} else {function})", BOOLEAN)
 
     def is_null(self, node: syntax.IsNull) -> CompiledExpression:
         # Python warns about `1 is None`.
-        found = f"({self.temporary()} := {self.compile(node.operand).source})"
-        return CompiledExpression(f"({found} is {'not ' * node.is_not}None)", BOOLEAN, False)
+        function = f"({self.temporary()} := {self.compile(node.operand).source})"
+        return CompiledExpression(f"({function} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:
         left, right = (operand.source for operand in self.coercion.together((node.left, node.right)))
@@ -534,23 +534,26 @@ class Compiler:
         self._calls.append(node)
         arguments = self.coercion.arguments(name, given)
         self._calls.pop()
-        function = "DATE_DIFF" if node.counts_boundaries else node.name
-        found = find_function(function, [argument.type for argument in arguments], node.is_first_version)
-        if isinstance(found, str):
-            raise self.scope.error(node, found)
+        called = node.name
+        if called == "TIMESTAMPDIFF" and not node.semantics.timestampdiff_counts_complete_units:
+            called = "DATE_DIFF"
+            note_outdated("TIMESTAMPDIFF counts the boundaries between units instead of complete units")
+        function = find_function(called, [argument.type for argument in arguments], node.semantics)
+        if isinstance(function, str):
+            raise self.scope.error(node, function)
         self._check_constants(name, given)
-        is_sure = found.is_always or all(
+        is_sure = function.is_always or all(
             argument.is_sure and not argument.may_be_anything for argument in arguments
         )
         sources = ", ".join(argument.source for argument in arguments)
-        source = self._fast(built_in_name(node.name) or "", given, arguments, found.call)
-        source = source or f"{self.value(found.call)}({sources})"
+        source = self._fast(built_in_name(node.name) or "", given, arguments, function.call)
+        source = source or f"{self.value(function.call)}({sources})"
         if is_parsed(name, arguments[0].type if arguments else UNKNOWN):
-            source = f"{self.value(cast)}({arguments[0].source}, {self.value(found.type)})"
+            source = f"{self.value(cast)}({arguments[0].source}, {self.value(function.type)})"
         elif name in PARSING_FUNCTIONS:
             conversion, inputs = self._conversion(node, given[0])
-            source = f"{self.value(conversion.call)}({self.value(found.call)}, ({sources},){inputs})"
-        return CompiledExpression(source, found.type, is_sure=is_sure)
+            source = f"{self.value(conversion.call)}({self.value(function.call)}, ({sources},){inputs})"
+        return CompiledExpression(source, function.type, is_sure=is_sure)
 
     def _check_constants(self, name: str, arguments: Sequence[syntax.Expression]) -> None:
         """Validate constant time units and regular expressions before any row is read."""
@@ -562,17 +565,17 @@ class Compiler:
         node = window_functions.with_common_type(node, lambda part: self.compile(part).type)
         given = [argument for argument in node.arguments if not isinstance(argument, syntax.Star)]
         if node.has_number and self.compile(node.order_by[0].expression).type.name == "DATE":
-            if not node.is_first_version:
+            if node.semantics.date_range_needs_interval:
                 raise self.scope.error(
                     node, "RANGE over a DATE needs a unit, as in INTERVAL 6 DAYS PRECEDING"
                 )
             note_outdated("a number in RANGE over a DATE counts milliseconds")
         for expression in (*node.partition_by, *(each.expression for each in node.order_by)):
             self.compile(expression)
-        found = window_functions.type_of(node.name, [self.compile(argument).type for argument in given])
-        if isinstance(found, str):
-            raise self.scope.error(node, found)
-        return CompiledExpression("None", found)
+        type = window_functions.type_of(node.name, [self.compile(argument).type for argument in given])
+        if isinstance(type, str):
+            raise self.scope.error(node, type)
+        return CompiledExpression("None", type)
 
     def subquery(self, node: syntax.Subquery | syntax.Exists) -> CompiledExpression:
         raise self.scope.error(node, "a subquery is not allowed here")

@@ -282,7 +282,7 @@ class Plan:
         source = query.source.alias or query.source.name
         self.rows = ExpressionEvaluator(text, table.columns, parameters, source, table.named)
         self._case_sensitive = self.rows.scope().case_sensitive
-        if query.ignores_case:
+        if not query.semantics.names_keep_case:
             if not self._case_sensitive.isdisjoint(name.name.upper() for name in columns_in(query)):
                 note_outdated("columns whose names differ only in case can be confused")
             self._case_sensitive = set()
@@ -290,7 +290,7 @@ class Plan:
         self.text, self.query = text, query
         self._check_functions()
         self.selected = self._selected(query, table)
-        self.names = _unique_names(self.selected, query.ignores_case)
+        self.names = _unique_names(self.selected, not query.semantics.names_keep_case)
         self._aliases = {
             name: column.expression for name, column in zip(self.names, self.selected, strict=True)
         }

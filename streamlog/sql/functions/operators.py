@@ -158,6 +158,11 @@ def divide_decimals(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
     return EXACT.plus(quotient) if is_short else rounded
 
 
+def divide_unscaled(left: SqlValue, right: SqlValue, type: SqlType) -> SqlValue:
+    """Divide exact numbers to 28 digits, for queries without the rule `scaled_quotients`."""
+    return Context(prec=28).divide(left, right) if right else None
+
+
 def divide_parts(left: SqlValue, right: SqlValue) -> SqlValue:
     """Divide without truncating, even if both operands are integers."""
     return _numbers(left, right, operator.truediv) if right else None

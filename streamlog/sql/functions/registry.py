@@ -20,7 +20,6 @@ from streamlog.sql.functions import (
     arrays,
     binary,
     conditionals,
-    first_version,
     json_functions,
     numeric,
     regular_expressions,
@@ -28,8 +27,9 @@ from streamlog.sql.functions import (
     time_functions,
     urls,
 )
-from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule
+from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, BYTES, UNKNOWN, SqlType
+from streamlog.sql.semantics import Semantics
 
 
 class ScalarFunction(msgspec.Struct, frozen=True):
@@ -172,6 +172,13 @@ _register_all(
 )
 _BUILT_IN: Final = dict(FUNCTIONS)
 _ROUND_TO_DOUBLE: Final = _wrapped("ROUND", numeric.round_to_double, False)
+_IMPRECISE_TYPES: Final[dict[str, TypeRule]] = {
+    "ROUND": lambda types: BIGINT if len(types) == 1 else types[0],
+    **dict.fromkeys(("CEIL", "FLOOR", "REMAINDER"), first_type),
+    "ENTRIES": lambda types: SqlType("ARRAY"),
+    "AS_MAP": lambda types: SqlType("MAP"),
+}
+"""The result types that differ in queries without the rule `precise_function_types`."""
 _UNLISTED: Final = {
     **{
         name: msgspec.structs.replace(
@@ -218,13 +225,8 @@ def wrong_argument_count(name: str, least: int, most: int | None, count: int) ->
     return f"{name} takes {expected} argument{'' if (most or least) == 1 else 's'}, not {count}"
 
 
-def find_function(
-    name: str, arguments: Sequence[SqlType], is_first_version: bool = False
-) -> ResolvedFunction | str:
-    """Resolve a function for the given argument types, or return an error message if the call is invalid.
-
-    `is_first_version` selects the results that a query stored with the first version of the rules expects.
-    """
+def find_function(name: str, arguments: Sequence[SqlType], semantics: Semantics) -> ResolvedFunction | str:
+    """Resolve a function for the given argument types, or return an error message if the call is invalid."""
     function = _lookup(name)
     if function is None:
         return unknown_function(name)
@@ -233,12 +235,12 @@ def find_function(
     call, rule = function.call, function.type
     is_built_in = function is _BUILT_IN.get(function.name)
     is_rounded = is_built_in and function.name == "ROUND" and len(arguments) == 2
-    if is_rounded and (is_first_version or not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)):
+    is_imprecise = is_built_in and not semantics.precise_function_types
+    if is_rounded and (is_imprecise or not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)):
         call = _ROUND_TO_DOUBLE
-    if is_built_in and is_first_version:
-        type = first_version.RESULT_TYPES.get(function.name, rule)(arguments)
-        return ResolvedFunction(call, type, isinstance(function.returns, SqlType))
-    if BYTES in arguments and (overload := _bytes_overload(function, arguments)):
+    if is_imprecise:
+        rule = _IMPRECISE_TYPES.get(function.name, rule)
+    elif BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload
     return ResolvedFunction(call, rule(arguments), isinstance(function.returns, SqlType))
 

@@ -19,7 +19,7 @@ from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellin
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
-from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
 from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
@@ -32,7 +32,7 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.simple.join_plan import JoinPlan
 from streamlog.sql.persistent.simple.joins import JoinedSources
 from streamlog.sql.persistent.simple.query import SimpleQuery
-from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS, note_outdated, noting_outdated, with_semantics
+from streamlog.sql.semantics import SEMANTICS, note_outdated, noting_outdated
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import Streams
 from streamlog.streams.hooks import Hooks
@@ -68,12 +68,12 @@ class Planner:
         Raises:
             SqlError: No stream, table or topic has that name.
         """
-        return self._found(text, source)[1]
+        return self._resolve(text, source)[1]
 
     def table(self, text: str, source: syntax.TableReference) -> tuple[TopicSource, bool]:
         """Resolve a source name like `source`, and also return whether it is a table."""
-        known, found = self._found(text, source)
-        return found, known is not None and known.kind == "TABLE"
+        known, topic = self._resolve(text, source)
+        return topic, known is not None and known.kind == "TABLE"
 
     def topic(
         self, name: str, known: Declaration | None = None, before: CatalogueEntry | None = None
@@ -101,7 +101,7 @@ class Planner:
             source.registered.key_version = int(version) if isinstance(version, str) else None
         return source
 
-    def _found(
+    def _resolve(
         self, text: str, source: syntax.TableReference, before: CatalogueEntry | None = None
     ) -> tuple[Declaration | None, TopicSource]:
         if source.is_topic:
@@ -110,6 +110,7 @@ class Planner:
             return None, self.topic(source.name)
         entry = self._catalogue.find(source.name)
         if entry is not None and entry.create is not None:
+            entry.check_version()
             known = entry.declared.bound(self._cluster)
             return known, self.topic(known.topic, known, before)
         name = spelled(source.name, self._cluster.topics)
@@ -179,11 +180,13 @@ class Planner:
         rules: str | None,
     ) -> Continuous:
         if before is not None:
-            query = with_semantics(query, before.semantics)
+            before.check_version()
+        semantics = SEMANTICS if before is None else before.semantics
+        if semantics is not query.semantics:
+            query = with_semantics(query, semantics)
         nodes = sources_of(query)
         is_nested = not is_flat(query) or (kind == "STREAM" and (query.is_distinct or query.emit == "FINAL"))
-        # The first version accepted ORDER BY and ignored it.
-        ignores_order = before is not None and before.semantics == FIRST_SEMANTICS and text == before.query
+        ignores_order = before is not None and not semantics.nested_queries and text == before.query
         is_nested = is_nested or (bool(query.order_by) and not ignores_order)
         sides: list[QuerySource] = []
         names: list[str] = []
@@ -201,8 +204,6 @@ class Planner:
             find_other_spellings(text, source, query)
             find_fractions(source, query)
 
-        semantics = SEMANTICS if before is None else before.semantics
-
         def plan() -> Continuous:
             obstacle: str | None = "it has a subquery or another clause that ksqlDB lacks"
             if rules != STANDARD and not is_nested:
@@ -210,15 +211,15 @@ class Planner:
                 joins = JoinPlan(text, flat.joins, sides, parameters)
                 if (obstacle := joins.obstacle) is None:
                     rows = JoinedSources(text, joins, parameters) if flat.joins else SingleSource(sides[0])
-                    return SimpleQuery(text, flat, rows, parameters, semantics)
+                    return SimpleQuery(text, flat, rows, parameters)
             if rules == KSQLDB:
                 message = f"semantics={KSQLDB!r} is not available for this query, because {obstacle}"
                 raise error_at(text, query.at, query.width, message)
-            if before is not None and semantics == FIRST_SEMANTICS:
+            if before is not None and not semantics.nested_queries:
                 message = f"{before.name} was created by an earlier version; DROP it to give it a query of this form"
                 raise error_at(text, query.at, query.width, message)
             return NestedQuery(
-                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters, semantics
+                self._cluster, text, query, lambda node: by_name[node.name.upper()], parameters
             )
 
         try:
@@ -242,7 +243,10 @@ class Planner:
     def _side(
         self, text: str, node: syntax.TableReference, query: syntax.Query, before: CatalogueEntry | None
     ) -> QuerySource:
-        side, entry = side_of(node, *self._found(text, node, before), query), self._catalogue.find(node.name)
+        side, entry = (
+            side_of(node, *self._resolve(text, node, before), query),
+            self._catalogue.find(node.name),
+        )
         return side if entry is None else replace(side, grace_ms=entry.grace_ms)
 
     def query(self, entry: CatalogueEntry) -> Continuous:
@@ -342,7 +346,7 @@ class Planner:
 def _as_flat(query: syntax.Query, sides: Sequence[QuerySource], parameters: Parameters) -> syntax.Query:
     """Return a query without subqueries as it must be written for the columns of its sources."""
     tables = [side.source for side in sides]
-    if tables[0].semantics != FIRST_SEMANTICS:
+    if tables[0].semantics.columns_hide_pseudo_columns:
         query = with_precedence(query, [side.name for side in sides], tables)
     return _with_grace(with_cell_text(query, tables, parameters), sides)
 

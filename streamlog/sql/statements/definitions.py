@@ -57,6 +57,7 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
             return done(f"{made.name} already exists")
         if not made.or_replace:
             raise _already_exists(text, made, made.name)
+        before.check_version()
         if before.query:
             message = f"{made.name} is filled by a query: write CREATE OR REPLACE {made.kind} {made.name} AS SELECT ..."
             raise error_at(text, made.at, made.width, message)
@@ -74,9 +75,8 @@ def create(context: Context, text: str, part: ScriptStatement, parameters: Param
         _check_unused(context, text, made, before)
     _check_inferred_time(context, text, made, known)
     _make_topic(context, text, made, known, 1)
-    context.catalogue.put(
-        made.name, CatalogueEntry(written, semantics=semantics, versions=versions_of(context, known))
-    )
+    entry = CatalogueEntry(written, semantics_version=semantics.version, versions=versions_of(context, known))
+    context.catalogue.put(made.name, entry)
     return done(f"created {made.kind.lower()} {made.name} over topic {known.topic}")
 
 
@@ -124,7 +124,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         values,
         persistent.found,
         name=name,
-        semantics=persistent.semantics,
+        semantics_version=persistent.semantics.version,
         respelled=persistent.respelled,
         rules=persistent.rules,
     )
@@ -303,6 +303,7 @@ def find_declared(context: Context, text: str, node: syntax.Node, name: str) -> 
     entry = context.catalogue.find(name)
     if entry is None or entry.create is None:
         raise error_at(text, node.at, node.width, f"there is no stream or table {name!r}: CREATE it")
+    entry.check_version()
     return entry.declared.bound(context.cluster)
 
 

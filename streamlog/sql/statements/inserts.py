@@ -127,7 +127,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         persistent.found,
         into=target.name,
         name=name,
-        semantics=persistent.semantics,
+        semantics_version=persistent.semantics.version,
         respelled=persistent.respelled,
         rules=persistent.rules,
     )

@@ -9,6 +9,7 @@ from decimal import Decimal
 import pytest
 
 from streamlog.errors import SqlError
+from streamlog.sql.semantics import VERSION_2, VERSION_8
 from tests.sql.typed_records import both_ways, memory_cluster, rows, write
 
 
@@ -158,7 +159,7 @@ def test_decimal_parameter_divides_like_its_literal(cluster):
         )
 
 
-@pytest.mark.parametrize(("semantics", "digits"), [(6, 76), (7, 7)])
+@pytest.mark.parametrize(("semantics", "digits"), [(VERSION_2, 76), (VERSION_8, 7)])
 def test_stored_query_keeps_the_type_of_its_decimal_parameter(cluster, monkeypatch, semantics, digits):
     cluster.sql("CREATE STREAM s (p DECIMAL(8, 2)) WITH (partitions=2)")
     with monkeypatch.context() as patch:

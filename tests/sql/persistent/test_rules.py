@@ -12,6 +12,7 @@ import streamlog
 from streamlog.errors import SqlError
 from streamlog.sql.persistent import planner
 from streamlog.sql.persistent.simple.query import SimpleQuery
+from streamlog.sql.semantics import VERSION_2
 from tests.sql.persistent.helpers import STANDARD, bag, send
 
 PER_TEAM = "SELECT team, SUM(hours) AS hours FROM tasks GROUP BY team"
@@ -42,7 +43,7 @@ def ignored(cluster, name):
 def earlier_release(cluster, monkeypatch):
     """Store the queries that the block creates as version 2 did: unchecked, and without their rules."""
     with monkeypatch.context() as patch:
-        patch.setattr(planner, "SEMANTICS", 2)
+        patch.setattr(planner, "SEMANTICS", VERSION_2)
         patch.setattr(SimpleQuery, "check_volatile_calls", lambda *_, **__: None)
         yield
     cluster.sql.run(stop_at_end=True)

@@ -33,7 +33,7 @@ from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.catalogue.keys import EITHER, KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES, delimiter_of, options_of, window_ms_of
 from streamlog.sql.persistent.catalogue.row_encoding import Encode, delimited_encoder, json_encoder
-from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import OptionValues
 
 if TYPE_CHECKING:
@@ -134,7 +134,7 @@ class Declaration(msgspec.Struct, frozen=True):
         retention = {} if self.retention_ms is None else {"retention.ms": str(self.retention_ms)}
         return {"cleanup.policy": self.cleanup_policy or policy, **retention}
 
-    def layout(self, semantics: int = SEMANTICS) -> TopicLayout | None:
+    def layout(self, semantics: Semantics = SEMANTICS) -> TopicLayout | None:
         """Return the schema for a query with the given rules, or None if the columns are inferred."""
         if self.columns is None:
             return None
@@ -142,7 +142,7 @@ class Declaration(msgspec.Struct, frozen=True):
         if self.value_format == "JSON" and not self.is_wrapped:
             values = UnwrappedValues(self.columns)
         elif self.value_format == "JSON":
-            values = JsonValues(self.columns, is_declared=True, has_cell_types=semantics != FIRST_SEMANTICS)
+            values = JsonValues(self.columns, is_declared=True, has_cell_types=semantics.applies_csv_types)
         elif self.value_format == "DELIMITED":
             values = DelimitedValues(self.columns, self.delimiter)
         elif self.value_format == "KAFKA":
@@ -181,7 +181,7 @@ class Declaration(msgspec.Struct, frozen=True):
         return json_encoder(columns, self.writes_numbers, self.is_wrapped)
 
 
-def declared(text: str, create: syntax.Create, semantics: int = SEMANTICS) -> Declaration:
+def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS) -> Declaration:
     """Validate a parsed CREATE statement and return its declaration.
 
     Raises:
@@ -263,14 +263,14 @@ def _in_key_order(
     return tuple(by_position[position] for position in positions)
 
 
-def _key_format(options: OptionValues, semantics: int) -> str:
+def _key_format(options: OptionValues, semantics: Semantics) -> str:
     default = EITHER if options.get("format") == "JSON" else "PLAIN"
     if options.get("format") == "DELIMITED" and "key_delimiter" in options:
         default = "DELIMITED"
     if options.get("format") in SCHEMA_TYPES:
         default = options["format"]
     format: str = options.get("key_format", default)
-    return "PLAIN" if semantics == FIRST_SEMANTICS and format != "KAFKA" else format
+    return format if semantics.distinct_key_formats or format == "KAFKA" else "PLAIN"
 
 
 def _event_time(options: OptionValues, names: list[str]) -> EventTime | None:

@@ -26,7 +26,7 @@ from streamlog.sql.parsing.parser import parse, parse_type
 from streamlog.sql.persistent.catalogue import log as catalogue_log
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.log import CatalogueLog, Snapshot
-from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+from streamlog.sql.semantics import RELEASED, SEMANTICS, Semantics
 from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ class CatalogueEntry(msgspec.Struct):
     """The target of an INSERT INTO ... SELECT query."""
     is_paused: bool = False
     name: str = ""
-    semantics: int = FIRST_SEMANTICS
+    semantics_version: int = msgspec.field(default=1, name="semantics")
     """The version of the SQL rules that the entry was created with. See `sql.semantics`."""
     on_error: str | None = None
     """The query's policy for records that fail: "raise", "skip", or None for the default."""
@@ -71,6 +71,20 @@ class CatalogueEntry(msgspec.Struct):
     """For "key" and "value", the latest version of the subject when the columns were declared."""
 
     @property
+    def semantics(self) -> Semantics:
+        """The entry's rules. One that fails `check_version` gets the current ones, to be listed and dropped."""
+        return RELEASED.get(self.semantics_version, SEMANTICS)
+
+    def check_version(self) -> None:
+        """Raise SqlError unless the entry's rules are known. Call this before its records are read or written."""
+        if self.semantics_version not in RELEASED:
+            raise SqlError(
+                f"{self.name} was created with version {self.semantics_version} of the SQL rules, and this release "
+                f"supports only versions {', '.join(map(str, RELEASED))}; use the streamlog that created it, or "
+                f"{'DROP' if self.create else 'TERMINATE'} it and create it again"
+            )
+
+    @property
     def declared(self) -> Declaration:
         """The declaration parsed from the entry's CREATE statement.
 
@@ -78,14 +92,14 @@ class CatalogueEntry(msgspec.Struct):
             SqlError: The statement is invalid.
         """
         assert self.create is not None
-        found = msgspec.structs.replace(
+        known = msgspec.structs.replace(
             declared_in(self.create, self.semantics), is_result=bool(self.query), versions=self.versions
         )
         if (
-            self.query and found.kind == "TABLE" and found.keys.format == "KAFKA"
+            self.query and known.kind == "TABLE" and known.keys.format == "KAFKA"
         ):  # Stored entries may specify KAFKA keys, but the query writes PLAIN keys.
-            return msgspec.structs.replace(found, keys=msgspec.structs.replace(found.keys, format="PLAIN"))
-        return found
+            return msgspec.structs.replace(known, keys=msgspec.structs.replace(known.keys, format="PLAIN"))
+        return known
 
     @property
     def grace_ms(self) -> int | None:
@@ -208,7 +222,7 @@ def _decoded(data: bytes) -> CatalogueEntry:
 
 
 @lru_cache(1024)
-def declared_in(text: str, semantics: int = SEMANTICS) -> Declaration:
+def declared_in(text: str, semantics: Semantics = SEMANTICS) -> Declaration:
     """Parse a CREATE statement and return its declaration.
 
     Raises:

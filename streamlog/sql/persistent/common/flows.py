@@ -24,7 +24,7 @@ from streamlog.sql.columns.plan import AggregateCall, ExpressionEvaluator
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, RowSchema
-from streamlog.sql.semantics import SEMANTICS
+from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate
@@ -91,7 +91,7 @@ class StepContext(msgspec.Struct, frozen=True):
     """The lifetime, after its last change, of state that never becomes obsolete. None means indefinitely."""
     is_final: bool = False
     """Whether the statement has EMIT FINAL."""
-    semantics: int = SEMANTICS
+    semantics: Semantics = SEMANTICS
 
     def expressions(self, *shapes: RowSchema) -> ExpressionEvaluator:
         """Return the name resolution and type checks for the columns of some shapes."""

@@ -24,7 +24,7 @@ from streamlog.sql.parsing.tree_transforms import shape
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
 from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
-from streamlog.sql.semantics import FOURTH_SEMANTICS, note_outdated
+from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import has_none
@@ -118,14 +118,14 @@ class GroupStates:
         given = list(map(self._argument, fold.arguments))
         is_exact = needs_values(about, types)
         takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
-        is_new = self._rows.semantics > FOURTH_SEMANTICS
+        sums_exactly = self._rows.semantics.exact_float_aggregates
         compared = self._in_state(types[0]) if self._rows.are_numbers(fold.arguments[0]) else types[0]
         may_be_mixed = types[0].may_have_fractions or types[0].name == ANY
-        is_mixed = is_new and may_be_mixed
+        is_mixed = sums_exactly and may_be_mixed
         is_rounded = may_be_mixed or (types[0].name == "DOUBLE" and not self._is_standard)
-        if not is_new and is_rounded and self._is_table and about.name in ("SUM", "AVG"):
+        if not sums_exactly and is_rounded and self._is_table and about.name in ("SUM", "AVG"):
             note_outdated("a sum or average does not recover from a NaN, an infinity or a very large value")
-        has_floats = is_mixed or (is_new and types[0].name == "DOUBLE")
+        has_floats = is_mixed or (sums_exactly and types[0].name == "DOUBLE")
         has_own_state = self._is_table and (
             is_sorted(fold) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))
         )
@@ -168,7 +168,7 @@ class GroupStates:
         Over a stream, decimals also keep their own scale, as in a pull query. Over a table, that would make the
         scale depend on retracted rows.
         """
-        is_padded = self._is_table or self._rows.semantics <= FOURTH_SEMANTICS
+        is_padded = self._is_table or not self._rows.semantics.aggregates_keep_scale
         return widened(type) if is_padded else widened(type, None)
 
     def from_legacy(self, state: list[Any]) -> AggregateState:

@@ -12,12 +12,12 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.functions.types import ANY, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import columns_in, parts_of
-from streamlog.sql.semantics import SEMANTICS, THIRD_SEMANTICS, note_outdated
+from streamlog.sql.semantics import SEMANTICS, Semantics, note_outdated
 
 MIRRORED_KINDS: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 
 
-def have_equal_keys(left: SqlType, right: SqlType, semantics: int, is_lookup: bool = False) -> bool:
+def have_equal_keys(left: SqlType, right: SqlType, semantics: Semantics, is_lookup: bool = False) -> bool:
     """Return whether equal values of two types serialize to equal keys. 7 and 7.0 do not, nor do 7.5 and 7.50.
 
     If `is_lookup` is true, the right type is that of a table's key. A key of type ANY has the bytes that its writer
@@ -37,14 +37,13 @@ def have_equal_keys(left: SqlType, right: SqlType, semantics: int, is_lookup: bo
     return are_equal
 
 
-def _have_equal_keys(left: SqlType, right: SqlType, semantics: int) -> bool:
+def _have_equal_keys(left: SqlType, right: SqlType, semantics: Semantics) -> bool:
     names = {"BIGINT" if type.name == "INTEGER" else type.name for type in (left, right)}
-    if semantics > THIRD_SEMANTICS and ANY in names and not names.isdisjoint(("DOUBLE", "DECIMAL", "BYTES")):
+    is_strict = semantics.converts_join_keys
+    if is_strict and ANY in names and not names.isdisjoint(("DOUBLE", "DECIMAL", "BYTES")):
         return False  # As ANY, 7.0 is serialized as 7 and bytes as base64.
     if len(names) == 1:
-        pairs = (
-            zip(_inner_types(left), _inner_types(right), strict=False) if semantics > THIRD_SEMANTICS else ()
-        )
+        pairs = zip(_inner_types(left), _inner_types(right), strict=False) if is_strict else ()
         return left.scale == right.scale and all(_have_equal_keys(*pair, semantics) for pair in pairs)
     return ANY in names or ("STRING" in names and (left.is_from_text or right.is_from_text))
 

@@ -28,7 +28,7 @@ from streamlog.sql.functions.identity import storable, unified
 from streamlog.sql.functions.types import TEMPORAL, SqlType, widened
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.semantics import FIFTH_SEMANTICS, FIRST_SEMANTICS, SECOND_SEMANTICS, note_outdated
+from streamlog.sql.semantics import Semantics, note_outdated
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
@@ -108,7 +108,7 @@ class RowExpressions:
         expressions: ExpressionEvaluator,
         shape: RowSchema,
         parameters: Parameters,
-        semantics: int = FIRST_SEMANTICS,
+        semantics: Semantics,
     ) -> None:
         self.semantics = semantics
         self._text, self._expressions, self._shape, self._parameters = text, expressions, shape, parameters
@@ -157,10 +157,10 @@ class RowExpressions:
         compute, of_key = self._storable(expression), self._expressions.check(expression).type
         # -0.0 equals 0.0, but would be a different key.
         if of_key.name != "DOUBLE" and _has_double(of_key):
-            if self.semantics > FIFTH_SEMANTICS:
+            if self.semantics.normalized_nested_zeros:
                 return lambda rows: _without_negative_zeros(compute(rows))
             note_outdated("-0.0 within a key differs from 0.0")
-        if self.semantics == FIRST_SEMANTICS or of_key.name != "DOUBLE":
+        if not self.semantics.normalized_number_keys or of_key.name != "DOUBLE":
             return compute
         return lambda rows: [value + 0.0 if type(value) is float else value for value in compute(rows)]
 
@@ -169,10 +169,10 @@ class RowExpressions:
         if type.name == "DECIMAL" and type.scale is None:
             compute = _watched(compute, written(expression, self._parameters))
         if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
-            if self.semantics > SECOND_SEMANTICS and type.name in (*TEMPORAL, "DECIMAL"):
+            if self.semantics.unquoted_undeclared_keys and type.name in (*TEMPORAL, "DECIMAL"):
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
             return lambda rows: _fitted(compute(rows), type)
-        if self.semantics != FIRST_SEMANTICS and type.name in ("DECIMAL", "DOUBLE"):
+        if self.semantics.normalized_number_keys and type.name in ("DECIMAL", "DOUBLE"):
             # An expression such as COALESCE(price, 0) can yield both 0 and 0.00.
             return lambda rows: with_finite_numbers(storable(conformed(compute(rows), widened(type))))
         return compute if type.name in _PLAIN else lambda rows: storable(compute(rows))

@@ -23,6 +23,7 @@ from streamlog.sql.persistent.nested.range_search import range_search
 from streamlog.sql.persistent.nested.relations import Join, Scan, names_in
 from streamlog.sql.persistent.nested.stateless_steps import compact
 from streamlog.sql.persistent.nested.time_ranges import JoinTimes
+from streamlog.sql.semantics import Semantics
 
 _Equality = tuple[syntax.Expression, syntax.Expression, syntax.Expression]
 """A condition, and its operands from the left and from the right side."""
@@ -87,11 +88,11 @@ def _equalities(
     left: RowFlow,
     right: RowFlow,
     scope: ExpressionEvaluator,
-    semantics: int,
+    semantics: Semantics,
     is_lookup: bool,
 ) -> tuple[list[_Equality], list[_Equality]]:
     """Return the conditions whose operands can be join keys, and those whose operands need a conversion."""
-    found: list[_Equality] = []
+    equalities: list[_Equality] = []
     mismatched: list[_Equality] = []
     for condition in conditions:
         if not isinstance(condition, syntax.Binary) or condition.operator != "=":
@@ -103,8 +104,8 @@ def _equalities(
                 is_key = have_equal_keys(
                     scope.check(first).type, scope.check(second).type, semantics, is_of_key
                 )
-                (found if is_key else mismatched).append((condition, first, second))
-    return found, mismatched
+                (equalities if is_key else mismatched).append((condition, first, second))
+    return equalities, mismatched
 
 
 def _converted(

@@ -29,7 +29,6 @@ from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import widened
 from streamlog.sql.persistent.common.flows import StepContext
 from streamlog.sql.persistent.common.row_expressions import RowSchema
-from streamlog.sql.semantics import FOURTH_SEMANTICS, SEVENTH_SEMANTICS
 from streamlog.sql.typedefs import RowStruct, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import col
@@ -156,15 +155,16 @@ class FrameFunction(OverFunction):
         self._about = about = about.for_call(self._types, constants)
         self._of_nothing = about.of_nothing
         aggregate = about.make(col if self._computes else None, *constants)
-        if about.name in ("SUM", "AVG") and step.semantics > FOURTH_SEMANTICS:
+        if not step.semantics.exact_float_aggregates:
+            return aggregate
+        if about.name in ("SUM", "AVG"):
             type = self._types[0]
             self._exact = exact_total(col, type, about.name == "AVG", type.name != "DOUBLE", False)
-        elif step.semantics > SEVENTH_SEMANTICS:
-            if isinstance(aggregate, (Correlation, Deviation, Variance)):
-                self._exact, self._exact_rows = RetractableMoments(col, aggregate), WIDE_ROWS
-            elif about.name in ("SUM_DISTINCT", "AVG_DISTINCT") and self._types[0].name == "DOUBLE":
-                total = exact_total(col, self._types[0], about.name == "AVG_DISTINCT", False, False)
-                self._exact = OfDistinct(col, total)
+        elif isinstance(aggregate, (Correlation, Deviation, Variance)):
+            self._exact, self._exact_rows = RetractableMoments(col, aggregate), WIDE_ROWS
+        elif about.name in ("SUM_DISTINCT", "AVG_DISTINCT") and self._types[0].name == "DOUBLE":
+            total = exact_total(col, self._types[0], about.name == "AVG_DISTINCT", False, False)
+            self._exact = OfDistinct(col, total)
         return aggregate
 
     def arguments(self, rows: list[RowStruct]) -> list[list[SqlValue]]:

@@ -60,7 +60,6 @@ class NestedQuery:
         query: syntax.Query,
         side_of: Callable[[syntax.TableReference], QuerySource],
         parameters: Parameters,
-        semantics: int,
     ) -> None:
         """Plan and validate the query. `side_of` resolves the name of a stream, table or topic.
 
@@ -68,9 +67,9 @@ class NestedQuery:
             SqlError: The query is invalid or cannot run continuously.
         """
         self.query = query = with_counts(text, query, parameters)
-        self.semantics = semantics
+        self.semantics = query.semantics
         self._step = step = StepContext(
-            text, parameters, "", query.retention_ms, query.emit == "FINAL", semantics
+            text, parameters, "", query.retention_ms, query.emit == "FINAL", query.semantics
         )
         if step.is_final and not any(
             isinstance(part, (syntax.Window, syntax.Over)) for part in parts_of(query)

@@ -17,7 +17,7 @@ from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error, with_null_key
 from streamlog.sql.persistent.common.row_expressions import RowExpressions
 from streamlog.sql.persistent.common.windows import windows_of
-from streamlog.sql.semantics import FOURTH_SEMANTICS, note_outdated
+from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Column
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
@@ -62,8 +62,7 @@ class GroupBy:
             is_table=is_table,
             is_standard=is_standard,
         )
-        # The state of an earlier version lacks the NULL rows, so they must not be retracted from it.
-        keeps_null = query.is_distinct and rows.semantics > FOURTH_SEMANTICS
+        keeps_null = query.is_distinct and rows.semantics.distinct_keeps_null
         if query.is_distinct and not keeps_null and len(plan.groups) == 1:
             note_outdated("DISTINCT omits NULL")
         key = None

@@ -19,7 +19,6 @@ from streamlog.sql.columns.plan import ExpressionEvaluator, Named
 from streamlog.sql.parsing.tree_transforms import columns_in, conditions_of
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.join_keys import MIRRORED_KINDS, have_equal_keys
-from streamlog.sql.semantics import FIRST_SEMANTICS
 from streamlog.sql.typedefs import Parameters
 
 _Pair = tuple[syntax.Expression, syntax.Expression]
@@ -134,10 +133,11 @@ class JoinPlan:
 
     def _have_equal_keys(self, pair: _Pair, number: int) -> bool:
         left, right = (self.expressions.check(operand).type for operand in pair)
-        ignores_scale = self.sides[0].source.semantics == FIRST_SEMANTICS and left.name == right.name
+        semantics = self.sides[0].source.semantics
+        ignores_scale = not semantics.normalized_number_keys and left.name == right.name
         keys = {*self._source_keys(number), *self._composite_key(number)}
         is_lookup = self.sides[number].is_table and self._names([pair[1]]) <= keys
-        return ignores_scale or have_equal_keys(left, right, self.sides[0].source.semantics, is_lookup)
+        return ignores_scale or have_equal_keys(left, right, semantics, is_lookup)
 
     def _in_key_order(self, pairs: list[_Pair], number: int) -> list[_Pair]:
         """Sort the terms of an ON condition like a table's key columns, if they name each of those once."""

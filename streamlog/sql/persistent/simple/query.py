@@ -41,7 +41,6 @@ from streamlog.sql.persistent.common.rules import KSQLDB
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
 from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups
-from streamlog.sql.semantics import FOURTH_SEMANTICS, SECOND_SEMANTICS
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import HookedStreams, Streams
 from streamlog.streams.hooks import Hooks
@@ -89,19 +88,14 @@ class SimpleQuery:
     rules = KSQLDB
 
     def __init__(
-        self,
-        text: str,
-        query: syntax.Query,
-        source: SimpleQueryInput,
-        parameters: Parameters,
-        semantics: int,
+        self, text: str, query: syntax.Query, source: SimpleQueryInput, parameters: Parameters
     ) -> None:
         """Plan and validate the query.
 
         Raises:
             SqlError: The query is invalid or cannot run continuously.
         """
-        self.semantics = semantics
+        self.semantics = query.semantics
         self._exploded = exploded(text, query)
         query = self._exploded.query
         plan = Plan(text, query, source.table, parameters)
@@ -267,7 +261,7 @@ class SimpleQuery:
         plan, groups = self.plan, self.plan.groups
         if self._source.is_table or len(groups) != 1 or not isinstance(groups[0], syntax.Name):
             return False
-        if self.query.is_distinct and self.semantics > FOURTH_SEMANTICS:  # A record can lack a key.
+        if self.query.is_distinct and self.semantics.distinct_keeps_null:  # A record can lack a key.
             return False
         is_text = plan.rows.check(groups[0]).type.name == "STRING"
         return is_text and plan.rows.used(groups)[0] in self._keys_of_rows(cluster)
@@ -275,7 +269,7 @@ class SimpleQuery:
     def copies_values(self, target: Declaration, names: Sequence[str]) -> bool:
         """Return whether each value column of the target is the input's field of that name. `names` names the results."""
         source, plan = self._source, self.plan
-        is_json = target.value_format == "JSON" and self.semantics > SECOND_SEMANTICS
+        is_json = target.value_format == "JSON" and self.semantics.copies_json_values
         if not isinstance(source, SingleSource) or plan.is_grouped or self._exploded.cubes:
             return False
         by_name = {name: column.expression for name, column in zip(names, plan.selected, strict=True)}
