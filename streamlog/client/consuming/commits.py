@@ -154,7 +154,11 @@ class Commits:
     @property
     def has_moved(self) -> bool:
         """Whether an explicit commit of the positions would store anything."""
-        return bool(self._positions(True))
+        return bool(self.uncommitted())
+
+    def uncommitted(self) -> dict[TopicPartition, OffsetAndMetadata]:
+        """Return the offsets that an explicit commit of the positions would store."""
+        return self._positions(True)
 
     def never_committed(self) -> dict[TopicPartition, int]:
         """Return the position in each partition that has no committed offset."""
