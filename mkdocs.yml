@@ -129,6 +129,7 @@ nav:
       - Command line: command-line.md
       - Options: options.md
       - Errors: errors.md
+      - Pitfalls and warnings: pitfalls.md
       - Metrics: metrics.md
       - Performance: performance.md
       - differences-from-kafka.md

@@ -23,6 +23,7 @@ from streamlog import config, errors
 from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS
 from streamlog.config.option_rules import INT32_MAX, INT64_MAX
 from streamlog.core.group.group_state import VALID_PREVIOUS, State
+from streamlog.pitfalls.catalogue import AREAS
 
 DOCS = Path(__file__).resolve().parent
 PACKAGE = DOCS.parent / "streamlog"
@@ -872,6 +873,16 @@ def clients_table() -> Iterator[str]:
 
 # -- updating the pages ------------------------------------------------------------------------------------
 
+
+def warnings_tables() -> Iterator[str]:
+    for area, declared in AREAS.items():
+        yield from ("", f"## {area}", "", "| Warning | What happens | What to do |", "|---|---|---|")
+        for pitfall in declared:
+            name = f'<a id="{pitfall.name}"></a>`{pitfall.name}`'
+            yield f"| {name} | {cell(pitfall.explanation)} | {cell(pitfall.remedy)} |"
+    yield ""
+
+
 PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
     "options.md": {role: (lambda role=role: options_table(role)) for role in STREAMLOG_ONLY},  # type: ignore[misc]
     "errors.md": {
@@ -879,6 +890,7 @@ PARTS: dict[str, dict[str, Callable[[], Iterator[str]]]] = {
         "handled": lambda: error_names(lambda error: is_raised(error) and not reaches_users(error)),
         "reserved": lambda: error_names(lambda error: not is_raised(error)),
     },
+    "pitfalls.md": {"warnings": warnings_tables},
     "command-line.md": {"commands": commands},
     "asyncio.md": {"aio": aio_table},
     "listener.md": {"clients": clients_table},

@@ -11,13 +11,13 @@ from contextlib import suppress
 from functools import cmp_to_key
 from typing import TYPE_CHECKING, Any
 
+from streamlog import pitfalls
 from streamlog.errors.schemas import (
     IncompatibleSchemaError,
     SchemaNotFoundError,
     SchemaRegistryError,
     is_denied,
 )
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.registry import Registry, check_rules, if_available
 
@@ -56,8 +56,8 @@ class Adoption:
             needs_access = self._serde.auto_register and self._serde.subject in (None, self._subject)
             if needs_access or not is_denied(error):
                 raise
-            message = "the schema %d is not added to %s, or checked against it: %s"
-            Logger("streamlog.schemas").log(WARNING, message, schema.id, self._subject, error)
+            message = f"the schema {schema.id} is not added to it, or checked against it: {error}"
+            pitfalls.warn("subject-not-accessible", f"subject {self._subject!r}", message, count=0)
             return None
 
     def _add(self, schema: RegisteredSchema) -> RegisteredSchema | None:
@@ -71,11 +71,13 @@ class Adoption:
         except IncompatibleSchemaError:
             if latest is None or not self._is_other_event_type(schema, latest):
                 raise
-        message = (
-            "records with the schema %d are copied, but %s has another event type, so SELECT * and Arrow "
-            "omit their fields; to avoid this, write each type to its own topic"
+        pitfalls.warn(
+            "mixed-event-types",
+            f"subject {self._subject!r}",
+            f"records with the schema {schema.id} are copied, but the subject has another event type, so "
+            "SELECT * and Arrow omit their fields",
+            count=0,
         )
-        Logger("streamlog.schemas").log(WARNING, message, schema.id, self._subject)
         return None
 
     def _register(self, subject: str, schema: RegisteredSchema) -> RegisteredSchema:

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from streamlog import pitfalls
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema
 from streamlog.errors import AuthorizationError
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import rules
 from streamlog.schemas.arguments import (
     Candidate,
@@ -64,8 +64,9 @@ class EmbeddedRegistry(Registry):
         schema, warnings = self.log.change(
             lambda state: rules.register(state, subject, candidate, id, version)
         )
-        for warning in warnings:
-            Logger("streamlog.schemas").log(WARNING, "version %d of %s: %s", schema.version, subject, warning)
+        if warnings:
+            version_name = f"version {schema.version} of subject {subject!r}"
+            pitfalls.warn("schema-change-misreads", version_name, "; ".join(warnings), count=0)
         return schema
 
     def lookup(

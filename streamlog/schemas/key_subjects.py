@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
+from streamlog import pitfalls
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError, is_denied
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import Registry, if_available
 from streamlog.values.shapes import may_be_versions
 
@@ -68,10 +68,8 @@ def readable_versions(registry: Registry, subject: str) -> list[int]:
     except SchemaRegistryError as error:
         if not is_denied(error) or str(error.error_code).startswith("401"):  # a token may have expired
             raise
-        if subject not in registry.denied_subjects:
-            registry.denied_subjects.add(subject)
-            message = "equal keys of different versions of %s are treated as different keys: %s"
-            Logger("streamlog.schemas").log(WARNING, message, subject, error)
+        message = f"equal keys of different versions are treated as different keys: {error}"
+        pitfalls.warn("subject-not-accessible", f"subject {subject!r}", message, count=0)
         return []
 
 
@@ -83,9 +81,11 @@ def warn_of_unrelated_keys(registry: Registry, topic: str, writer: Writer, subje
     seen[entry] = shape
     for (other_subject, id, _), other in list(seen.items()):
         if (not subject or subject != other_subject) and shape != other and may_be_versions(shape, other):
-            message = (
-                "the keys of %r have the schemas %d and %d, so equal keys can be different keys; if these are "
-                "versions of one schema, register them under %s-key"
+            pitfalls.warn(
+                "unrelated-key-schemas",
+                f"topic {topic!r}",
+                f"its keys have the schemas {id} and {writer.schema.id}, so equal keys can be different keys",
+                count=0,
+                remedy=f"If these are versions of one schema, register them under {topic}-key",
             )
-            Logger("streamlog.schemas").log(WARNING, message, topic, id, writer.schema.id, topic)
             return

@@ -9,11 +9,11 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client.schema_registry import Decoded, RegisteredSchema, SchemaReference, SchemaRegistry
 from streamlog.errors import SerializationError
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.arguments import dependencies_of
 from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_registered
@@ -33,8 +33,6 @@ class Registry(SchemaRegistry):
         self.decoder = Decoder(self.find, self._parse)
         self.key_writers: dict[str, dict[tuple[str | None, int, tuple[int, ...]], TypeShape]] = {}
         """The key shapes that have been read from each topic, by subject, id and message indexes."""
-        self.denied_subjects: set[str] = set()
-        """The key subjects that have been reported as unreadable."""
 
     @property
     def may_have_schemas(self) -> bool:
@@ -81,10 +79,8 @@ class Registry(SchemaRegistry):
 
     def _parse(self, schema: RegisteredSchema) -> Parsed:
         if rules := schema.rules + schema.reader_rules:
-            message = (
-                "the schema %d has rules that streamlog does not apply, so values are read as stored: %s"
-            )
-            Logger("streamlog.schemas").log(WARNING, message, schema.id, ", ".join(rules))
+            message = f"streamlog does not apply its rules, so values are read as stored: {', '.join(rules)}"
+            pitfalls.warn("schema-rules-ignored", f"schema {schema.id}", message, count=0)
         return parse(
             schema.type, schema.schema, self.in_context(schema.context).dependencies(schema.references)
         )

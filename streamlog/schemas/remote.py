@@ -19,10 +19,10 @@ from urllib.parse import unquote
 import msgspec
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client.schema_registry import Compatibility, References, RegisteredSchema, SchemaReference
 from streamlog.errors import UnsupportedOperationError
 from streamlog.errors.schemas import SchemaNotFoundError, SchemaRegistryError
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.arguments import (
     LATEST,
     NUMBER_MAX,
@@ -90,7 +90,6 @@ class RemoteRegistry(Registry):
         self._contexts = contexts or {self._context: self}
         self._by_id: dict[int | str, RegisteredSchema] = {}
         self._waits_from_ms = self._tries_guids_from_ms = connection.clock.monotonic_ms()
-        self._elsewhere: set[str] = set()
         """The subjects that were reported to exist only in another context."""
 
     def __repr__(self) -> str:
@@ -115,14 +114,11 @@ class RemoteRegistry(Registry):
         """Reject what Confluent's registry returns for a missing subject: its namesake in another context."""
         if schema.context == context_of(subject, self._context):
             return schema
-        message = (
-            f"subject {subject!r} was found only in the context {schema.context}, whose ids have other meanings; "
-            f"to use that context, add /contexts/{schema.context} to schema_registry_url"
-        )
-        if subject not in self._elsewhere:
-            self._elsewhere.add(subject)
-            Logger("streamlog.schemas").log(WARNING, "%s", message)
-        raise SchemaNotFoundError(message, error_code=40401)
+        problem = f"was found only in the context {schema.context}, whose ids have other meanings"
+        remedy = f"use that context, add /contexts/{schema.context} to schema_registry_url"
+        named = f"subject {subject!r}"
+        pitfalls.warn("subject-in-other-context", named, f"it {problem}", count=0, remedy=f"To {remedy}")
+        raise SchemaNotFoundError(f"{named} {problem}; to {remedy}", error_code=40401)
 
     # -- ids ---------------------------------------------------------------------------------------------
 

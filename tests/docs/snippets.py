@@ -15,6 +15,7 @@ from typing import Any, NamedTuple
 
 from streamlog.backends.local.opening import close_all
 from tests.docs.terminals import SECONDS_MAX, Terminals
+from tests.named_warnings import warnings_as_errors
 from tests.waiting import until
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -24,6 +25,7 @@ LANGUAGES = {"python", "console", "text", "bash", "mermaid", "ini", "toml", "yam
 FENCE = re.compile(r"^```(\S*)$")
 NOT_RUN = re.compile(r"^<!-- not run:(.*)-->$")
 CTRL_C = re.compile(r"^<!-- Ctrl-C: (.+) -->$")
+WARNS = re.compile(r"^<!-- warns: ([a-z0-9-]+) -->$")
 MODE = re.compile(r"^<!-- (background|eventually) -->$")
 FILE = re.compile(r"# (\w+\.py)(, continued)?\n")
 
@@ -53,7 +55,7 @@ class Section(NamedTuple):
 
 def sections(page: str, text: str) -> list[Section]:
     """Return the sections that have runnable blocks. Raise ValueError for an invalid fence or marker."""
-    found = [Section(page, "", [])]
+    parts = [Section(page, "", [])]
     lines = text.splitlines()
     at, skip, mode, is_walkthrough = 0, False, "", False
     python_end = -1  # the closing line of the last python block, or -1 once other content has followed it
@@ -72,9 +74,11 @@ def sections(page: str, text: str) -> list[Section]:
             elif chosen := MODE.match(line):
                 mode = chosen[1]
             elif interrupt := CTRL_C.match(line):
-                found[-1].blocks.append(Block("Ctrl-C", at + 1, interrupt[1]))
+                parts[-1].blocks.append(Block("Ctrl-C", at + 1, interrupt[1]))
+            elif warning := WARNS.match(line):
+                parts[-1].blocks.append(Block("warns", at + 1, warning[1]))
             elif line.startswith("#") and not is_walkthrough:
-                found.append(Section(page, line.lstrip("# "), []))
+                parts.append(Section(page, line.lstrip("# "), []))
             if line and not marker:
                 python_end = -1
             at += 1
@@ -84,7 +88,7 @@ def sections(page: str, text: str) -> list[Section]:
         mode = ""
         if block.language not in LANGUAGES:
             raise ValueError(f"{page}:{at + 1}: unknown language {block.language!r}")
-        blocks = found[-1].blocks
+        blocks = parts[-1].blocks
         if skip:
             skip = False
         elif block.language == "text" and python_end >= 0:
@@ -93,7 +97,7 @@ def sections(page: str, text: str) -> list[Section]:
             blocks.append(block)
         python_end = end if block.language == "python" and blocks and blocks[-1] is block else -1
         at = end + 1
-    return [section for section in found if section.blocks]
+    return [section for section in parts if section.blocks]
 
 
 def matches(shown: str, printed: str) -> bool:
@@ -164,7 +168,12 @@ def run_console(section: Section, block: Block, terminals: Terminals) -> None:
 
 
 def run_section(section: Section, directory: Path) -> None:
-    """Run a section's blocks in a new directory."""
+    """Run a section's blocks in a new directory. Any named warning that the page does not expect is an error."""
+    with warnings_as_errors(*(block.text for block in section.blocks if block.language == "warns")):
+        run_blocks(section, directory)
+
+
+def run_blocks(section: Section, directory: Path) -> None:
     terminals = Terminals(directory / "tools")
     workdir = directory / "place"
     workdir.mkdir()
@@ -175,6 +184,8 @@ def run_section(section: Section, directory: Path) -> None:
     sys.modules[name] = module  # dataclasses and msgspec look up annotations there
     try:
         for block in section.blocks:
+            if block.language == "warns":
+                continue
             if block.language == "Ctrl-C":
                 terminals.interrupt(block.text)
             elif block.language == "console":

@@ -8,6 +8,7 @@
     <!-- background -->          The next block's commands keep running. The test waits for the output shown.
     <!-- eventually -->          The next block's commands are repeated until they print the output shown.
     <!-- Ctrl-C: WORD -->        Interrupts the background command that contains the word.
+    <!-- warns: NAME -->         The section causes this named warning. Any other one fails the test.
 
 A python block that starts with `# NAME.py` is saved as that file instead of being run, and one that starts
 with `# NAME.py, continued` is appended to it. Any other that defines `test_` functions is also run with pytest.
@@ -29,6 +30,7 @@ from tests.docs.snippets import (
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
 
 
+SUBSCRIBE = "import streamlog; streamlog.open(':memory:').consumer_group('g', ['missing']).consumer()"
 ALL = [section for page in PAGES for section in sections(str(page.relative_to(ROOT)), page.read_text())]
 
 
@@ -62,6 +64,9 @@ def test_there_are_snippets() -> None:
         "```console\n$ echo one\ntwo\n```\n",
         "```console\n$ echo one\n$ true\n```\n",
         "```console\n$ false\n```\n",
+        f"```python\n{SUBSCRIBE}\n```\n",
+        f'```console\n$ python -c "{SUBSCRIBE}"\n```\n',
+        "<!-- warns: topic-missing -->\n```python\nx = 1\n```\n",
         "```python\n# one.py\nprint(1)\n```\n```console\n$ python one.py\n2\n```\n",
         "<!-- background -->\n```console\n$ echo up\nup\n```\n```console\n$ false\n```\n",
         "```python\nx = 1\n```\n# Other\n```python\nx\n```\n",
@@ -79,6 +84,7 @@ def test_incorrect_snippet_fails(text: str, tmp_path: Path) -> None:
     [
         "# A\n```python\nx = 1\n```\n```python\nprint(x)\n```\n\n```text\n1\n```\n",
         "```python\nprint('at', 1700000000000)\n```\n```text\nat ...\n```\n",
+        f'<!-- warns: topic-missing -->\n```console\n$ python -c "{SUBSCRIBE}"\n```\n',
         "```console\n$ streamlog --version\nstreamlog ...\n```\n",
         "```python\nprint(1)\n```\nbut never\n```text\n2\n```\n",
     ],

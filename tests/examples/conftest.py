@@ -10,8 +10,17 @@ from types import ModuleType
 
 import pytest
 
+from tests.named_warnings import warnings_as_errors
+
 ROOT = Path(__file__).resolve().parents[2]
 REAL_DATA = ROOT.parent / "shared" / "data"
+
+
+@pytest.fixture(autouse=True)
+def no_warnings(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Fail a test whose example causes a named warning, unless it is marked with `warns(NAME)`."""
+    with warnings_as_errors(*(name for mark in request.node.iter_markers("warns") for name in mark.args)):
+        yield
 
 
 @pytest.fixture

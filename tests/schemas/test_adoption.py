@@ -89,7 +89,7 @@ def test_several_event_types_are_copied(remote, caplog):
         write(remote, serde.avro(record(ID, name=name), subject=name))
     copy(remote)
     assert output(remote) == [{"id": 1}] * 4
-    assert "out-value has another event type" in caplog.text
+    assert "[mixed-event-types]" in caplog.text
 
 
 def test_schema_of_the_output_is_enforced(cluster):
@@ -124,7 +124,7 @@ def test_input_with_a_subject_needs_no_other_subject(method, code, caplog):
         assert output(cluster) == output(cluster, key=True) == [{"id": 1}] * 2
         assert output(cluster, topic="sums")[-1]["id"] == 2
         assert (cluster.schemas.subjects(), cluster.schemas.versions("orders")) == (["orders"], [1, 2])
-    assert "not added to out-value" in caplog.text
+    assert "subject 'out-value': the schema 1 is not added" in caplog.text
 
 
 @pytest.mark.parametrize("subject", [None, ":.staging:orders"])

@@ -93,4 +93,4 @@ def test_sink_may_lack_permission_for_subjects_but_not_valid_credentials(mock, r
     mock.overrides[".* /subjects/.*"] = 403, {}
     run_sink(remote, tmp_path)
     assert len((tmp_path / "t.jsonl").read_text().splitlines()) == 4
-    assert caplog.text.count("versions of t-key are treated as different keys") == 1
+    assert caplog.text.count("subject 't-key': equal keys of different versions") == 1

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog import pitfalls
 from streamlog.backends.kafka.cluster_admin import KafkaAdmin
 from streamlog.backends.kafka.connection import SCHEME, Connection
+from streamlog.backends.kafka.ignored_options import warn_of_ignored_options
 from streamlog.backends.kafka.options import (
     KafkaConsumerConfig,
     KafkaProducerConfig,
@@ -124,4 +125,5 @@ def connect_kafka(
     ignored = pitfalls.checked_names(ignore_warnings)
     cluster = KafkaCluster(Connection(servers, parsed, timeout_ms, max(1, request_ms)))
     pitfalls.ignore(cluster, ignored)
+    warn_of_ignored_options(cluster, url, {**(config or {}), **options})
     return cluster

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.retrying import call_any_coordinator
 from streamlog.config import ConsumerConfig
 from streamlog.core.group.group_events import LeaveGroup, LeavingMember
 from streamlog.errors import ClosedError
-from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.backends.local.backend import WritableBackend
@@ -46,13 +46,11 @@ def leave_group(
 
 def warn_poll_timeout(group_id: str, config: ConsumerConfig) -> None:
     """Log Kafka's "consumer poll timeout has expired" warning for a member that is being removed."""
-    Logger("streamlog.consumer").log(
-        WARNING,
-        "group %s is removing a member that did not poll within max_poll_interval_ms=%d; the records it is processing "
-        "will be delivered again, possibly to the same consumer; increase max_poll_interval_ms or reduce "
-        "max_poll_records",
-        group_id,
-        config.max_poll_interval_ms,
+    pitfalls.warn(
+        "poll-interval-exceeded",
+        f"group {group_id!r}",
+        f"a member is removed because it did not poll within max_poll_interval_ms={config.max_poll_interval_ms}; "
+        "the records that it is processing will be delivered again, possibly to the same consumer",
     )
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.backends.local.share_logs import UNAVAILABLE, ShareLogs
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.client.queues.backend import Delivery
@@ -21,7 +22,6 @@ from streamlog.core.share.share_events import GAP, REJECT, RELEASE, RETURN, Ackn
 from streamlog.core.share.share_state import ShareMember
 from streamlog.errors import CorruptRecordError, OffsetOutOfRangeError, StreamlogError
 from streamlog.record import TopicPartition
-from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.queues.backend import Outcome
@@ -148,8 +148,8 @@ class LocalShareMembership:
         self._blocked_until_ms = self._blocked_until_ms or now_ms + TRANSACTION_WAIT_MS
         if now_ms < self._blocked_until_ms:
             return False
-        message = "share group %r stops before an open transaction in %s, and leaves the later jobs waiting"
-        Logger("streamlog.consumer").log(WARNING, message, self._group_id, blocked)
+        message = f"the run stops before an open transaction in {blocked}, and leaves the later jobs waiting"
+        pitfalls.warn("jobs-after-open-transaction", f"share group {self._group_id!r}", message, count=0)
         return True
 
     def _request(self, ranges: list[LogRange], records_max: int, *, renews: bool = False) -> ShareFetch:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.flow_registry import latest_values, write_value
 from streamlog.client.cluster.internals import backend_of, is_embedded
 from streamlog.config.cluster_config import OFFSETS_KEPT_MINUTES
@@ -65,8 +66,8 @@ class OffsetHistory:
                     partition=number,
                 )
             if first > offset:
-                message = "%s. The partition now starts at offset %d, so it may miss or repeat records"
-                Logger("streamlog.consumer").log(WARNING, message, problem, first)
+                message = f"{problem}, and the partition now starts at offset {first}"
+                pitfalls.warn("offsets-expired", f"group {self._group_id!r} on {tp}", message, count=0)
 
     def on_commit(self) -> None:
         """Save the offsets after the first commit, and then at intervals."""

@@ -436,7 +436,7 @@ class Topic(TopicInfo):
         """Increase the number of partitions.
 
         Existing records are not moved, so new records may go to a different partition than earlier records
-        with the same key.
+        with the same key. A warning is logged if a consumer group has yet to read such earlier records.
 
         Args:
             total: The new total number of partitions.
@@ -444,7 +444,11 @@ class Topic(TopicInfo):
         Raises:
             InvalidPartitionsError: `total` is not greater than the current number.
         """
+        from streamlog.client.cluster.backlogs import warn_of_backlogs
+
         self._backend.create_partitions(self.name, total)
+        if self._cluster is not None:
+            warn_of_backlogs(self._cluster, self.name)
 
     def alter_config(self, config: Mapping[str, Any] | None = None, **options: Any) -> None:
         """Change options of the topic. A value of `None` resets an option to its default.

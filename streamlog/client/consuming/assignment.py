@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from re import Pattern
 from typing import TYPE_CHECKING, TypeAlias
 
+from streamlog import pitfalls
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import (
     ConfigError,
@@ -22,7 +23,6 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.record import TopicPartition
-from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.assigned_partition import AssignedPartition
@@ -56,14 +56,11 @@ def checked_topics(topics: Topics) -> tuple[str, ...] | Pattern[str]:
 
 def warn_of_missing(names: list[str]) -> None:
     """Log Kafka's UNKNOWN_TOPIC_OR_PARTITION warning: the topic is misspelled or not created yet."""
-    if names:
-        Logger("streamlog.consumer").log(
-            WARNING,
-            "subscribed to %s, which %s not exist; records will arrive once %s created",
-            ", ".join(map(repr, names)),
-            "does" if len(names) == 1 else "do",
-            "it is" if len(names) == 1 else "they are",
+    for name in names:
+        message = (
+            "a consumer has subscribed to it, but it does not exist; records will arrive once it is created"
         )
+        pitfalls.warn("topic-missing", f"topic {name!r}", message, count=0)
 
 
 def _invalid_topics(topics: object) -> ConfigError:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.consuming.engine import ConsumerEngine
 from streamlog.client.consuming.offsets import Partitions, checked_count, checked_partitions
+from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
@@ -129,6 +130,8 @@ class Consumer(SuggestsNames):
         if max_records is not None:
             count_max = checked_count("max_records", max_records)
         records: list[Record] = engine.run_step(engine.poll, timeout_ms, count_max)
+        if len(records) > 1 and engine.config.group_id is not None:
+            records = engine.last_polled = PolledList(records)
         engine.in_step = False
         return records
 

@@ -27,6 +27,7 @@ from collections.abc import Callable, Iterator, Sequence, Sized
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from streamlog import pitfalls
 from streamlog.client.consuming.assigned_partition import (
     AssignedPartition,
     Deserializer,
@@ -40,6 +41,7 @@ from streamlog.client.consuming.gaps import Gaps
 from streamlog.client.consuming.offsets import OffsetLookup
 from streamlog.client.metrics import ConsumerTraffic
 from streamlog.errors import ClosedError, IllegalStateError, StreamlogError
+from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime import forks
 from streamlog.runtime.forks import is_current
@@ -48,6 +50,7 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.consuming.assignment import Listener
     from streamlog.client.consuming.backend import ConsumerBackend, GroupMember
+    from streamlog.client.consuming.polled_list import PolledList
     from streamlog.client.lifeline import Lifeline
     from streamlog.columns import Columns, Fields
     from streamlog.config import ConsumerConfig
@@ -102,6 +105,8 @@ class ConsumerEngine:
         self.commits = Commits(self)
         self.last_stored: list[Record] = []
         """The records of the last poll before deserialization. It is empty if there are no deserializers."""
+        self.last_polled: PolledList[Record] | None = None
+        """The list that a group's member got from its last poll, until that is checked for unread records."""
         self.collect_fast: Callable[[int], list[Record] | AssignedPartition | None] | None = None
         """An optional fast path, set by the backend, that takes the maximum number of records to return.
 
@@ -205,6 +210,8 @@ class ConsumerEngine:
 
     def poll(self, timeout_ms: int, count_max: int, fields: Fields | None = None) -> list[Any]:
         """Return the next records or columns, waiting for the first. Runs as a step."""
+        if self.last_polled is not None:
+            self._warn_of_unread(is_closing=False)
         now_ms = self.clock.monotonic_ms()
         self.traffic.last_poll_ms = now_ms
         self.deadline_ms = deadline_ms = now_ms + timeout_ms
@@ -212,26 +219,41 @@ class ConsumerEngine:
         try:
             while True:
                 self._poll_coordinator(now_ms)
-                found: list[Any] = (
+                polled: list[Any] = (
                     self._collect(count_max) if fields is None else self._collect_columns(count_max, fields)
                 )
-                self.is_drained = not found
-                if found or self.at_end:
-                    return found
+                self.is_drained = not polled
+                if polled or self.at_end:
+                    return polled
                 self._check_has_source()
                 now_ms = self.clock.monotonic_ms()
                 if now_ms >= deadline_ms:
                     if self.membership is not None and self.membership.is_answered():
                         continue
-                    return found
+                    return polled
                 if self._is_woken:
                     self._is_woken = False
-                    return found
+                    return polled
                 self._wait(deadline_ms - now_ms)
                 now_ms = self.clock.monotonic_ms()
         except StreamlogError as error:
             self.traffic.failed(error)
             raise
+
+    def _warn_of_unread(self, *, is_closing: bool) -> None:
+        """Warn if records of the last poll that no loop has reached are skipped or, on closing, committed."""
+        polled, self.last_polled = self.last_polled, None
+        count = 0
+        for record in [] if polled is None else polled.take_unread():
+            assigned = self.assigned.get(TopicPartition(record.topic, record.partition))
+            if assigned is not None:
+                is_uncommitted = is_closing and assigned.has_uncommitted
+                count += record.offset < (assigned.uncommitted_from if is_uncommitted else assigned.position)
+        if count:
+            message = (
+                f"a loop over the list from poll() ended early, and left {plural(count, 'record')} unread"
+            )
+            pitfalls.warn("poll-unfinished", f"group {self.config.group_id!r}", message, count=count)
 
     def records(self, lifeline: Lifeline | None = None) -> Iterator[Record]:
         """Return an iterator over records, which ends only with `stop_at_end`.
@@ -411,10 +433,10 @@ class ConsumerEngine:
         self.commits.before_seek(assigned)
         self.backend.seek(assigned, offset)
 
-    def put_back(self, found: list[Any]) -> None:
+    def put_back(self, polled: list[Any]) -> None:
         """Rewind to before the most recently polled records or columns, which the application never got."""
         parts: dict[TopicPartition, list[Any]] = {}
-        for record in found:
+        for record in polled:
             parts.setdefault(TopicPartition(record.topic, record.partition), []).append(record)
         for tp, items in parts.items():
             assigned = self.assigned.get(tp)
@@ -510,6 +532,7 @@ class ConsumerEngine:
         try:
             if commits:
                 self.commits.maybe_auto_commit(force=True, leaving=True)
+            self._warn_of_unread(is_closing=True)
         finally:
             try:
                 self.assignment.leave()
@@ -520,7 +543,8 @@ class ConsumerEngine:
                     self.is_closed = True
                     self.backend.close()
                     self.traffic.close()
-                    self.gaps.close()
+                    if self.gaps.total:
+                        pitfalls.log_totals()
                     self._on_close()
 
     def _may_commit_after(self, exception: BaseException | None) -> bool:

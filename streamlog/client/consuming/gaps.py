@@ -7,9 +7,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from streamlog import pitfalls
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
-from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.assigned_partition import AssignedPartition
@@ -28,7 +28,6 @@ class Gaps:
         self._cluster, self._config = engine.cluster, engine.config
         group_id = self._config.group_id
         self._subject = "a consumer" if group_id is None else f"group {group_id!r}"
-        self._log = LimitedLog("streamlog.consumer", self._subject, engine.clock)
         self.total = self._taken = 0
         self._reported: dict[tuple[TopicPartition, str], int] = {}
         """The end of the last gap, by partition and topic ID. Until a commit, a rebalance finds it again."""
@@ -60,9 +59,11 @@ class Gaps:
         if assigned.position < log_start_offset:
             self._report(assigned, assigned.position, log_start_offset, offset or log_start_offset)
         else:
-            message = "offset %d is past the end of %s, so auto_offset_reset=%r applies"
-            policy = self._config.auto_offset_reset
-            self._log.warn("offset resets", message, assigned.position, assigned.tp, policy)
+            message = (
+                f"offset {assigned.position} is past the end of {assigned.tp}, so "
+                f"auto_offset_reset={self._config.auto_offset_reset!r} applies"
+            )
+            pitfalls.warn("offset-past-end", self._subject_on(assigned), message)
 
     def _report(self, assigned: AssignedPartition, position: int, log_start_offset: int, offset: int) -> None:
         key = assigned.tp, assigned.partition.topic_id
@@ -77,11 +78,11 @@ class Gaps:
         )
         if offset > log_start_offset:
             message += f", and auto_offset_reset={self._config.auto_offset_reset!r} skips to offset {offset}"
-        self._log.warn("partitions with missed records", "%s", message)
+        pitfalls.warn("records-missed", self._subject_on(assigned), message, count=offset - position)
         if self._config.group_id is not None:
             self._cluster.metrics.events.add(
                 "gap", f"{self._subject} {message}", group=self._config.group_id, partitions=(assigned.tp,)
             )
 
-    def close(self) -> None:
-        self._log.flush()
+    def _subject_on(self, assigned: AssignedPartition) -> str:
+        return f"{self._subject} on topic {assigned.tp.topic!r}"

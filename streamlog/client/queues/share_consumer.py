@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
+from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.groups.error_policy import delay_ms_of, reject_argument
 from streamlog.client.queues.engine import ShareEngine, describe_job, place_of
 from streamlog.client.queues.job import Job
@@ -48,6 +50,7 @@ class ShareConsumer:
         self._delivered: HeldJobs = {}
         """The jobs that the application has not acknowledged."""
         self._renewed: HeldJobs = {}
+        self._last_polled: PolledList[Job] = PolledList()
         self._current: Job | None = None
         """The job that an iterator has yielded. Only that iterator may accept it implicitly."""
 
@@ -97,7 +100,7 @@ class ShareConsumer:
         self._leave_loop()
         self._finish_delivered()
         self._engine.fetch(timeout_ms, count)
-        jobs: list[Job] = []
+        jobs = self._last_polled = PolledList()
         while len(jobs) < count and (job := self._next(may_raise=not jobs)) is not None:
             jobs.append(job)
         return jobs
@@ -173,6 +176,12 @@ class ShareConsumer:
                 "acknowledgement_mode='explicit', call acknowledge() for every job before polling again"
             )
         delivered, self._delivered = self._delivered, {}
+        if count := sum(place_of(job) in delivered for job in self._last_polled.take_unread()):
+            message = (
+                "a loop over the list from poll() ended early, "
+                f"and left {plural(count, 'job')} accepted but not run"
+            )
+            pitfalls.warn("poll-unfinished", f"share group {self._engine.group_id!r}", message, count=count)
         for _, stored in delivered.values():
             self._engine.finish(stored, ACCEPT)
         if self._engine.is_overdue:  # other consumers may be idle, and the locks may even have expired

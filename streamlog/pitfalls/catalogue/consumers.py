@@ -4,4 +4,44 @@ from __future__ import annotations
 
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
-PITFALLS: tuple[Pitfall, ...] = ()
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "poll-unfinished",
+        "A loop over the list from `poll()` ended early, by `break` or a caught exception. The rest of the "
+        "list is committed or accepted unread.",
+        "Catch exceptions inside the loop, or iterate over the consumer itself: `for record in consumer`.",
+    ),
+    Pitfall(
+        "records-missed",
+        "Retention or `delete_records` removed records before a consumer had read them.",
+        'Keep records for longer, or pass `auto_offset_reset="none"` to stop at a gap.',
+    ),
+    Pitfall(
+        "offset-past-end",
+        "A consumer's position is past the end of its partition, for example after a restore.",
+        "Choose where to resume with `group.reset_offsets` or `seek`.",
+        "reset",
+    ),
+    Pitfall(
+        "offsets-expired",
+        "A group's committed offsets have expired and its input has been trimmed since, so it may miss or "
+        "repeat records.",
+        "Raise `offsets.retention.minutes`, and choose where to resume with `group.reset_offsets`.",
+    ),
+    Pitfall(
+        "poll-interval-exceeded",
+        "A group member took too long between two polls, so its records are processed again.",
+        "Increase `max_poll_interval_ms`, or reduce `max_poll_records`.",
+        "member",
+    ),
+    Pitfall(
+        "topic-missing",
+        "A consumer has subscribed to a topic that does not exist.",
+        "Check the topic's name, or create it before the consumer starts.",
+    ),
+    Pitfall(
+        "jobs-after-open-transaction",
+        "With `stop_at_end`, a queue stopped before jobs that follow an open transaction.",
+        "Run the queue again when the transaction has ended.",
+    ),
+)

@@ -4,4 +4,18 @@ from __future__ import annotations
 
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
-PITFALLS: tuple[Pitfall, ...] = ()
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "partitions-added-with-lag",
+        "Partitions were added while a group was behind. Most keys now map to another partition, so their "
+        "new records can overtake the backlog.",
+        "If the order of a key's records matters, stop the producers until the group's lag is 0.",
+    ),
+    Pitfall(
+        "options-ignored-on-kafka",
+        '`connect("kafka://...")` was given options that decide what a directory keeps, and the brokers '
+        "have other settings.",
+        "Pass the settings to `create_topic`, as in `partitions=4, retention_ms=-1`, or configure the "
+        "brokers.",
+    ),
+)

@@ -74,9 +74,8 @@ def test_subscribing_to_a_missing_topic_warns(
     cluster: Cluster, single: Topic, caplog: pytest.LogCaptureFixture
 ) -> None:
     cluster.consumer_group("g", ["single", "sinlge"]).consumer()
-    assert [record.getMessage() for record in caplog.records] == [
-        "subscribed to 'sinlge', which does not exist; records will arrive once it is created"
-    ]
+    [message] = caplog.messages
+    assert message.startswith("topic 'sinlge': a consumer has subscribed to it, but it does not exist")
     caplog.clear()
     cluster.consumer_group("g", ["single"]).consumer()
     assert not caplog.records

@@ -163,10 +163,9 @@ def test_deleted_input_is_reported_once(cluster, way, caplog):
     cluster.topic("orders")[1].delete_records(5)  # the group has never committed here
     assert run(way, cluster, lambda record: None).missed == 9
     assert run(way, cluster, lambda record: None).missed == 0
-    assert sorted(message.split(": ")[1] for message in warnings(caplog)) == [
-        "missed 4 records of orders-0",
-        "missed 5 records of orders-1",
-    ]
+    first, total = (message.split(": ")[1] for message in warnings(caplog))
+    assert first in ("missed 4 records of orders-0", "missed 5 records of orders-1")
+    assert total == "this warning has affected 9 records in total [records-missed]"
     assert len([event for event in cluster.events() if event.kind == "gap"]) == 2
 
 

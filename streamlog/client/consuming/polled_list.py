@@ -1,0 +1,43 @@
+"""The list that `poll` returns to a member of a group, which shows whether a loop over it has ended early.
+
+A poll advances past all the records that it returns. If the application leaves its loop by `break` or by an
+exception that it catches, the rest are committed or accepted unread. The list keeps its ordinary iterators,
+so the check costs nothing per record.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from operator import length_hint
+from typing import Any, TypeVar
+
+ItemT = TypeVar("ItemT")
+
+
+class PolledList(list[ItemT]):
+    """A list that keeps the iterators that were created for it."""
+
+    _iterators: tuple[Iterator[ItemT], ...] = ()
+    _is_sliced = False
+
+    def __iter__(self) -> Iterator[ItemT]:
+        iterator = list.__iter__(self)
+        if not self._iterators or length_hint(self._iterators[-1]):  # one finished loop is enough
+            self._iterators += (iterator,)
+        return iterator
+
+    def __getitem__(self, index: Any) -> Any:
+        if type(index) is slice:
+            self._is_sliced = True  # the application may have kept the rest for later
+        return list.__getitem__(self, index)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (list(self),)
+
+    def take_unread(self) -> list[ItemT]:
+        """Return the items that no loop has reached. There are none if the list was used in another way."""
+        iterators, self._iterators = self._iterators, ()
+        if not iterators or self._is_sliced:
+            return []
+        count = min(map(length_hint, iterators))
+        return self[-count:] if count else []
