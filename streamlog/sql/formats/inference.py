@@ -30,7 +30,7 @@ from streamlog.sql.functions.types import (
     either,
     type_of_value,
 )
-from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.semantics import Semantics
 from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ _KINDS: Final = {
 class Inference:
     """The schema of the records that have been added so far."""
 
-    def __init__(self, remembered: Found | None, semantics: int | None) -> None:
+    def __init__(self, remembered: Found | None, semantics: Semantics | None) -> None:
         """Start with no records.
 
         Args:
@@ -88,7 +88,8 @@ class Inference:
         """Widen the schema to include a batch of records."""
         self.has_keys = self.has_keys or any(key is not None for key in part.keys or ())
         rows = json_values(part.values or [])
-        if self._semantics != FIRST_SEMANTICS and part.headers and any(part.headers):
+        applies_types = self._semantics is None or self._semantics.applies_csv_types
+        if applies_types and part.headers and any(part.headers):
             for row, headers in zip(rows, part.headers, strict=False):
                 if isinstance(row, dict) and (types := types_of(headers)):
                     types.convert(row)
@@ -138,7 +139,8 @@ class Inference:
 
     def _is_visible(self, name: str) -> bool:
         """Return false for a field that would replace a pseudo-column in a stored query."""
-        return self._semantics in (None, FIRST_SEMANTICS) or name.lower() not in OVERRIDABLE
+        would_hide = self._semantics is not None and self._semantics.columns_hide_pseudo_columns
+        return not (would_hide and name.lower() in OVERRIDABLE)
 
     def _type(self, name: str) -> SqlType:
         found = self._fields[name] or UNKNOWN
