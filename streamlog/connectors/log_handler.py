@@ -155,7 +155,9 @@ class LogHandler(logging.Handler):
         if record.exc_info and record.exc_info[0] is not None:
             fields["error.type"] = record.exc_info[0].__qualname__
             fields["error.message"] = str(record.exc_info[1])
-            fields["error.stack_trace"] = logging.Formatter().formatException(record.exc_info)
+            fields["error.stack_trace"] = record.exc_text or logging.Formatter().formatException(
+                record.exc_info
+            )
         elif record.stack_info:
             fields["error.stack_trace"] = record.stack_info
         extra = {name: value for name, value in record.__dict__.items() if name not in STANDARD_ATTRIBUTES}

@@ -405,10 +405,13 @@ class Logger:
             # Convert exceptions to strings, so that a retained log record does not keep their frames alive.
             values = [str(each) if isinstance(each, BaseException) else each for each in arguments]
             values = [readable(each) if isinstance(each, str) else each for each in values]
+            logger = logging.getLogger(self._name)
+            if exc_info is not None:
+                from streamlog.errors.tracebacks import redact_traceback
+
+                logger.addFilter(redact_traceback)  # idempotent
             # `stacklevel` attributes the message to the caller.
-            logging.getLogger(self._name).log(
-                level, readable_lines(message), *values, exc_info=exc_info, stacklevel=2
-            )
+            logger.log(level, readable_lines(message), *values, exc_info=exc_info, stacklevel=2)
         except BaseException as failure:
             if may_be_interrupt(failure):
                 raise

@@ -271,7 +271,10 @@ def test_one_bad_record_among_good_ones(cluster) -> None:
     letters = cluster.topic("letters")[0].read()
     assert [(letter.key, letter.value) for letter in letters] == [(b"k", b"worse"), (b"k", b"bad")]
     headers = {name.removeprefix("__connect.errors."): value for name, value in letters[1].headers}
+    del headers["time"]
     assert headers == {
+        "attempts": b"1",
+        "exception.stacktrace": b"ValueError: no number\n",
         "topic": b"t",
         "partition": b"0",
         "offset": b"1",

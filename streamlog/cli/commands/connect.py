@@ -278,12 +278,14 @@ def _without_secrets() -> Iterator[None]:
 
 @contextmanager
 def _printing_warnings(terminal: Terminal) -> Iterator[None]:
-    """Print the connectors' warnings, but not their errors, which the command reports itself."""
+    """Print the connectors' warnings and rejected records, but not their failures, which the command reports itself."""
     import logging
+
+    from streamlog.connectors.running.connector import FAILURE_MESSAGE
 
     class Notes(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
-            if record.levelno < logging.ERROR:
+            if record.msg != FAILURE_MESSAGE:
                 terminal.note(f"streamlog: {record.getMessage()}")
 
     logger, notes = logging.getLogger("streamlog.connectors"), Notes(logging.WARNING)

@@ -3,6 +3,9 @@
 The headers are those of Kafka Connect's DeadLetterQueueReporter (KIP-298). Streams applications write similar
 ones with the prefix `__streams.errors.`. `connectors.resend` reads both.
 
+The details, which are the number of attempts, the time and the traceback, get only the space that is left below
+the size limit. They never make a letter too large.
+
 Letters are kept until the user deletes them, unless the user has set a retention limit on their topic.
 """
 
@@ -15,7 +18,13 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
+from streamlog.client.cluster.derived_topics import (
+    EVENT_TIME,
+    MESSAGE_BYTES,
+    MESSAGE_BYTES_DEFAULT,
+    DerivedTopics,
+    readable_config,
+)
 from streamlog.client.cluster.flow_registry import Component, publish
 from streamlog.client.cluster.internals import backend_of, is_embedded, runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
@@ -23,6 +32,7 @@ from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import RecordSource, current_worker
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
+from streamlog.errors.tracebacks import shortened, stored_traceback
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 from streamlog.runtime import WARNING, Logger, new_lock
 
@@ -31,6 +41,9 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
 
 PREFIX: Final = "__connect.errors."
+STREAMS_PREFIX: Final = "__streams.errors."
+_TRACEBACK_NAMES: Final = {PREFIX: "exception.stacktrace", STREAMS_PREFIX: "stacktrace"}
+"""As in Kafka Connect and Kafka Streams (KIP-1034)."""
 VALUE_LEFT_OUT: Final = (PREFIX + "value.left.out", b"true")
 """The header that marks a dead letter whose value was too large to store or was no longer available."""
 ORIGINAL_DELETED: Final = (PREFIX + "original.deleted", b"true")
@@ -47,6 +60,12 @@ CHECK_INTERVAL_MS: Final = 1_000
 ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 EARLIER: Final = "__streamlog.earlier."
 """The prefix for the error headers of a record that was a dead letter itself when it failed."""
+_DETAIL: Final = re.compile(
+    r"((?:__streamlog\.earlier\.)*)__(?:connect|streams)\.errors\.(?:attempts|time|(?:exception\.)?(stacktrace))"
+)
+FRAMING_BYTES: Final = 256
+"""An upper bound for the framing of a batch with one record, apart from its headers."""
+HEADER_FRAMING_BYTES: Final = 8
 
 
 def headers_about(facts: Mapping[str, Any], error: Exception) -> Headers:
@@ -69,11 +88,37 @@ def own_headers(letter: Record) -> Headers:
 
 
 def _carried_headers(original: Record) -> Headers:
-    """Return a record's headers for its letter, where they must not be mistaken for the new error's."""
+    """Return a record's headers for its letter, where they must not be mistaken for the new error's.
+
+    Only the details of the latest earlier failure are kept.
+    """
     return tuple(
         (EARLIER + name if ERROR_HEADER.fullmatch(name) or name.startswith(EARLIER) else name, value)
         for name, value in original.headers
+        if not (name.startswith(EARLIER) and _DETAIL.fullmatch(name))
     )
+
+
+def fitted(letter: Record, bytes_max: int) -> Record:
+    """Shorten or remove a letter's details, as far as it exceeds a size limit.
+
+    Those of an earlier failure are removed first, then the traceback, and then the others.
+    """
+    sizes = [len(name.encode()) + len(value or b"") + HEADER_FRAMING_BYTES for name, value in letter.headers]
+    excess = FRAMING_BYTES + len(letter.key or b"") + len(letter.value or b"") + sum(sizes) - bytes_max
+    if excess <= 0:
+        return letter
+    headers = dict(enumerate(letter.headers))
+    details = [(match, index) for index, (name, _) in headers.items() if (match := _DETAIL.fullmatch(name))]
+    for match, index in sorted(details, key=lambda detail: (not detail[0][1], not detail[0][2])):
+        name, text = headers[index][0], headers[index][1] or b""
+        if match[2] and (shorter := shortened(text, len(text) - excess)):
+            headers[index] = name, shorter
+            break
+        del headers[index]
+        if (excess := excess - sizes[index]) <= 0:
+            break
+    return replace(letter, headers=tuple(headers.values()))
 
 
 def make_topic(cluster: Cluster, topic: str, inputs: Iterable[str] = ()) -> None:
@@ -94,22 +139,27 @@ def _keep_letters(cluster: Cluster, topic: str) -> None:
 
 def expires_by_time(cluster: Cluster, topic: str) -> bool:
     """Return whether retention may delete a topic's records because of their timestamps."""
-    config = readable_config(cluster, topic)
+    return _expires(readable_config(cluster, topic))
+
+
+def _expires(config: Mapping[str, str]) -> bool:
     return config.get("retention.ms") != "-1" and "delete" in config.get("cleanup.policy", "delete")
 
 
 class LetterTopic:
-    """An existing dead-letter topic, which decides the timestamps of its letters."""
+    """An existing dead-letter topic, which decides the timestamps and the size of its letters."""
 
-    def __init__(self, cluster: Cluster, topic: str) -> None:
+    def __init__(self, cluster: Cluster, topic: str, prefix: str = PREFIX) -> None:
         self.topic = topic
+        self._prefix = prefix
+        self._bytes_max = MESSAGE_BYTES_DEFAULT
         self._cluster = cluster
         self._topic_id = ""
         self._expires = False
         self._next_check_ms: int | None = None
 
     def _check_topic(self) -> None:
-        """Notice if the topic was deleted, recreated or given a retention time."""
+        """Notice if the topic was deleted, recreated or given other limits."""
         cluster, now_ms = self._cluster, runtime_of(self._cluster).clock.monotonic_ms()
         is_due = self._next_check_ms is None or now_ms >= self._next_check_ms
         if not (is_due or is_embedded(cluster)):  # over a connection, each lookup is a request
@@ -122,24 +172,34 @@ class LetterTopic:
             self._topic_id = cluster.topic(self.topic).topic_id
         elif not is_due:
             return
-        self._expires = expires_by_time(cluster, self.topic)
+        config = readable_config(cluster, self.topic)
+        self._expires = _expires(config)
+        self._bytes_max = min(int(config.get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT)), LETTER_BYTES_MAX)
         self._next_check_ms = now_ms + CHECK_INTERVAL_MS
 
-    def dated(self, original: Record, about: Headers) -> Record:
-        """Return the letter for a stored record, with the error headers `about`.
+    def dated(self, original: Record, about: Headers, error: Exception, attempts: int) -> Record:
+        """Return the letter for a stored record, with the error headers `about` and the details.
 
         It has the record's timestamp. If the topic has a retention time, that would delete the letter of an old
         record immediately. It then gets the current time, and the record's timestamp goes into a header.
         """
         self._check_topic()
         original = original_of(original)
-        timestamp, headers = original.timestamp, (*_carried_headers(original), *about)
+        timestamp, now_ms = original.timestamp, runtime_of(self._cluster).clock.wall_ms()
+        headers: Headers = (
+            *_carried_headers(original),
+            *about,
+            (self._prefix + "attempts", b"%d" % attempts),
+            (self._prefix + "time", b"%d" % now_ms),
+            (self._prefix + _TRACEBACK_NAMES[self._prefix], stored_traceback(error)),
+        )
         if timestamp != NO_TIMESTAMP and self._expires:
             headers += ((PREFIX + "timestamp", b"%d" % timestamp),)
-            timestamp = runtime_of(self._cluster).clock.wall_ms()
-        return Record(
+            timestamp = now_ms
+        letter = Record(
             self.topic, timestamp=timestamp, key=original.key, value=original.value, headers=headers
         )
+        return fitted(letter, self._bytes_max)
 
 
 class DeadLetters(LetterTopic):
@@ -161,23 +221,25 @@ class DeadLetters(LetterTopic):
         is_raw = worker is not None and all(
             type(part) in (bytes, NoneType) for part in (stored.key, stored.value)
         )
-        if (found := stored if is_raw else self._read_again(record)) is None:
+        if (original := stored if is_raw else self._read_again(record)) is None:
             message = (
                 "the dead letter of record %d of %s-%d has no key or value, because the record was deleted"
             )
             Logger("streamlog.consumer").log(WARNING, message, record.offset, record.topic, record.partition)
-            return self.dated(
-                replace(record, key=None, value=None), (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED)
+            original, about = (
+                replace(record, key=None, value=None),
+                (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED),
             )
-        return self.dated(found, about)
+        attempts = getattr(record, "delivery_count", 1) if worker is None else worker.attempts(record)
+        return self.dated(original, about, error, attempts)
 
     def _read_again(self, record: Record) -> Record | None:
         """Read a record again, because it may have been deserialized. Return None if it has been deleted."""
         try:
-            found = self._cluster.topic(record.topic)[record.partition].read(record.offset, 1)
+            records = self._cluster.topic(record.topic)[record.partition].read(record.offset, 1)
         except OffsetOutOfRangeError:
             return None
-        return found[0] if found and found[0].offset == record.offset else None
+        return records[0] if records and records[0].offset == record.offset else None
 
     def write(self, record: Record, error: Exception, worker: RecordSource | None = None) -> None:
         """Write the dead letter for a record, and wait until it is acknowledged."""

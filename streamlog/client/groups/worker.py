@@ -64,6 +64,9 @@ class RecordSource(Protocol):
     def stored(self, record: Record) -> Record:
         """Return the record with its key and value as they are stored."""
 
+    def attempts(self, record: Record) -> int:
+        """Return the number of attempts for the record that is being given up."""
+
 
 current_worker: Final[ContextVar[RecordSource | None]] = ContextVar("streamlog.current_worker", default=None)
 """The worker that is running in this context, for dead letters that an `on_error` function writes."""
@@ -175,6 +178,7 @@ class Worker:
         self._pacing: Pacing | None = None
         self._until_ms = 0
         self._skipped = 0
+        self._attempts = 1
         self._retries: dict[tuple[str, int], _Retry] = {}
         self._copies: dict[tuple[str, int, int], bool] = {}
         """Whether the resent copies of the current poll are committed, as far as that is known."""
@@ -343,16 +347,16 @@ class Worker:
                 record = None
             retry = retries.pop((polled.topic, polled.partition), None) if retries else None
             if record is None:
-                result = None
-            elif retry is not None and retry.offset == record.offset:
-                result = await self._retry(record, retry)
-            else:
+                result = retry = None
+            elif retry is None or retry.offset != record.offset:
                 try:
-                    result = attempt(record)
+                    result, retry = attempt(record), None
                     if awaited and isinstance(result, awaited):
                         result = await result
                 except Exception as error:
-                    result = await self._retry(record, await self._after_error(record, error, 1))
+                    result, retry = None, await self._after_error(record, error, 1)
+            if retry is not None and record is not None:  # outside `except`, which would chain the errors
+                result = await self._retry(record, retry)
             if result is not None:
                 self._accept(polled, result)
             times_ns.append(now_ns())
@@ -391,6 +395,9 @@ class Worker:
         place = record.offset, record.partition, record.topic
         polled = engine_of(self.consumer).last_stored
         return next((raw for raw in polled if (raw.offset, raw.partition, raw.topic) == place), record)
+
+    def attempts(self, record: Record) -> int:
+        return self._attempts
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
         await self._call(partial(letters.write, record, error, self))
@@ -431,28 +438,36 @@ class Worker:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""
         delay_ms = self._run.policy.retry_delay_ms(error, attempts)
         if delay_ms is None:
-            await self._give_up(record, error)
+            await self._give_up(record, error, attempts)
             return None
         message = "%s failed and will be retried in %g s: %s"
         self._run.log.warn(
-            "retries", message, describe_record(record), delay_ms / 1000, describe_error(error)
+            "retries",
+            message,
+            describe_record(record),
+            delay_ms / 1000,
+            describe_error(error),
+            exc_info=error,
         )
         retry = _Retry(record.offset, self._now_ms() + delay_ms, attempts)
         self._end_poll_if_due(record, retry)
         return retry
 
-    async def _give_up(self, record: Record, error: Exception) -> None:
+    async def _give_up(self, record: Record, error: Exception, attempts: int) -> None:
         """Skip a record that has no retries left or write its dead letter. Raise _Failed if the run must end."""
-        run, policy = self._run, self._run.policy
+        run, policy, self._attempts = self._run, self._run.policy, attempts
         if (failure := await run.give_up(record, error, self.awaited)) is not None:
             raise _Failed(failure)
         place, reason = describe_record(record), describe_error(error)
         if run.letters is not None:
             await self._write_letter(run.letters, record, error)
-            run.log.warn("dead letters", "%s failed and goes to %r: %s", place, run.letters.topic, reason)
+            message = "%s failed and goes to %r: %s"
+            run.log.error("dead letters", message, place, run.letters.topic, reason, exc_info=error)
         else:
             outcome = "passed to on_error" if callable(policy.on_error) else "skipped"
-            run.log.warn("skipped records", "%s failed and was %s: %s", place, outcome, reason)
+            run.log.error(
+                "skipped records", "%s failed and was %s: %s", place, outcome, reason, exc_info=error
+            )
         self._skipped += 1
 
     async def _skip(self, polled: Record, error: Exception) -> Handled:
@@ -461,7 +476,7 @@ class Worker:
         self._copies = {}
         try:
             if record is polled or (record is not None and await self._is_committed(polled, [polled])):
-                await self._give_up(record, error)
+                await self._give_up(record, error, 1)
         except _PollEnded:
             return Handled([], 0, 0, 0)
         except _Failed as failed:

@@ -207,9 +207,8 @@ class ShareEngine:
             self._exchange([(job, outcome, 0) for job, _ in dead], 0, False)
         destination = "is dropped" if topic is None else f"goes to {topic!r}"
         for job, error in dead:
-            self.log.warn(
-                "dead letters", "%s failed and %s: %s", describe_job(job), destination, describe_error(error)
-            )
+            place, reason = describe_job(job), describe_error(error)
+            self.log.error("dead letters", "%s failed and %s: %s", place, destination, reason, exc_info=error)
 
     def _letters_in(self, topic: str) -> DeadLetters:
         if self._letters is None or self._letters.topic != topic:
@@ -224,6 +223,9 @@ class ShareEngine:
     def stored(self, record: Record) -> Record:
         """Implement `RecordSource`. Dead jobs are never deserialized."""
         return record
+
+    def attempts(self, record: Record) -> int:
+        return cast("Job", record).delivery_count
 
     def close(self) -> None:
         """Store the outcomes, release the other jobs and leave the group. Idempotent."""

@@ -170,7 +170,9 @@ class QueueWorker:
         ):
             return await self._give_up(job, error)
         message = "%s failed and will be retried in %g s: %s"
-        self._run.log.warn("retries", message, describe_job(job), delay_ms / 1000, describe_error(error))
+        self._run.log.warn(
+            "retries", message, describe_job(job), delay_ms / 1000, describe_error(error), exc_info=error
+        )
         return RELEASE, delay_ms, error, None
 
     async def _give_up(self, job: Job, error: Exception) -> _Attempt:
@@ -182,12 +184,17 @@ class QueueWorker:
             return RETURN, 0, None, failure
         if self._engine.membership.group_config.dead_letters is None:
             message = "%s failed and will not be retried: %s"
-            self._run.log.warn("skipped jobs", message, describe_job(job), describe_error(error))
+            self._run.log.error(
+                "skipped jobs", message, describe_job(job), describe_error(error), exc_info=error
+            )
         return REJECT, 0, error, None
 
     def stored(self, record: Record) -> Record:
         """Implement `RecordSource`, for dead letters that an `on_error` function writes."""
         return self._stored or record
+
+    def attempts(self, record: Record) -> int:
+        return self._engine.attempts(self.stored(record))
 
     def keep_locks(self) -> None:
         """Do the work of invariant 2, in the keeper's thread."""

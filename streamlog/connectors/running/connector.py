@@ -41,6 +41,7 @@ TOPICS_READ: Final[ContextVar[tuple[str, ...]]] = ContextVar("topics_read", defa
 """The topics read by this thread's sink connector. The thread's log records must not be sent to them."""
 IS_STOPPING: Final[ContextVar[Callable[[], bool]]] = ContextVar("is_stopping", default=lambda: False)
 """Returns whether this thread's connector was asked to stop, for sources and sinks that block."""
+FAILURE_MESSAGE: Final = "connector %s has failed: %s"
 STOP_MS_MAX: Final = 30_000
 """Maximum time that `stop` waits for a source or sink function to return."""
 
@@ -90,7 +91,6 @@ class Connector:
         self._thread: ThreadTask | None = None
         self.is_paused = False
         self.is_stopping = False
-        self._failures = 0
         self._failing_since_ms = 0
 
     @property
@@ -127,7 +127,7 @@ class Connector:
             raise IllegalStateError(f"connector {self.name!r} is still running; stop it first")
         self.is_stopping = False
         self.error = self.failure = None
-        self._failures = 0
+        self.refusals.failed_calls = 0
         is_runner = self.standby is None or self.standby.lock.acquire()
         self.state = STANDBY if not is_runner else PAUSED if self.is_paused else RUNNING
         self._thread = self._runtime.spawn(
@@ -215,8 +215,8 @@ class Connector:
 
     def succeed(self, count: int) -> None:
         self.records += count
-        if self._failures:
-            self._failures = 0
+        if self.refusals.failed_calls:
+            self.refusals.failed_calls = 0
             self.error = None
             self.state = RUNNING
             self._log.log(INFO, "connector %s has recovered", self.name)
@@ -224,11 +224,11 @@ class Connector:
     def _pause_after(self, error: Exception) -> int:
         """Return the backoff in milliseconds, or re-raise `error` if it should not be retried."""
         now_ms = self._runtime.clock.monotonic_ms()
-        if not self._failures:
+        if not self.refusals.failed_calls:
             self._failing_since_ms = now_ms
         delay_ms = self.refusals.policy.retry_delay_ms(
             error,
-            self._failures + 1,
+            self.refusals.failed_calls + 1,
             failing_ms=now_ms - self._failing_since_ms,
             requested_ms=getattr(error, "retry_after_ms", 0),
         )
@@ -236,12 +236,12 @@ class Connector:
             raise error
         if self.is_stopping:
             return 0
-        self._failures += 1
+        self.refusals.failed_calls += 1
         self.error = describe_error(error)
         self.state = RETRYING
-        self._log.log(
-            WARNING, "connector %s will retry in %.1f s: %s", self.name, delay_ms / 1000, self.error
-        )
+        exc_info = error if self.refusals.failed_calls == 1 else None  # one traceback per outage
+        message = "connector %s will retry in %.1f s: %s"
+        self._log.log(WARNING, message, self.name, delay_ms / 1000, self.error, exc_info=exc_info)
         return delay_ms
 
     def _fail(self, error: BaseException) -> None:
@@ -252,4 +252,4 @@ class Connector:
             f"connector {self.name!r} has failed: {self.error}", connector=self.name
         ).with_traceback(error.__traceback__)
         self.state = FAILED
-        self._log.log(ERROR, "connector %s has failed: %s", self.name, self.error)
+        self._log.log(ERROR, FAILURE_MESSAGE, self.name, self.error, exc_info=error)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.letters import VALUE_LEFT_OUT, LetterTopic, headers_about
+from streamlog.client.cluster.letters import VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
@@ -67,6 +67,8 @@ class Refusals:
 
     def __init__(self, name: str, options: Options, cluster: Cluster) -> None:
         self.count = 0
+        self.failed_calls = 0
+        """The number of consecutive calls of the source or sink that have failed."""
         self._name = name
         self._options = options
         self.log = LimitedLog("streamlog.connectors", f"connector {name}", runtime_of(cluster).clock)
@@ -138,19 +140,26 @@ class Refusals:
         self, producer: Producer | None, record: Record, error: Exception, stage: str
     ) -> SendFuture | None:
         """Log a refused record and send its dead letter. Return None if there is no dead-letter topic."""
-        self.log.warn("rejected records", "a record was rejected (%s): %s", stage, describe_error(error))
+        message = "a record was rejected (%s): %s"
+        self.log.error("rejected records", message, stage, describe_error(error), exc_info=error)
         if self._letters is None or producer is None:
             return None
-        topic, about = self._letters.topic, self._about(record, error, stage)
-        if isinstance(error, RecordTooLargeError):  # the dead-letter topic would reject the value too
-            record, about = msgspec.structs.replace(record, value=None), (*about, VALUE_LEFT_OUT)
-        letter = self._letters.dated(record, about)
-        when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
+        letters, about = self._letters, self._about(record, error, stage)
+        attempts = 1 + self.failed_calls if stage == PUT else 1
+
+        def send(original: Record, *more: tuple[str, bytes]) -> SendFuture:
+            letter = letters.dated(original, (*about, *more), error, attempts)
+            headers = fitted(letter, producer.config.max_request_size).headers
+            when = None if letter.timestamp == NO_TIMESTAMP else letter.timestamp
+            return producer.send(letters.topic, letter.value, letter.key, headers=headers, timestamp=when)
+
         try:
-            return producer.send(topic, letter.value, letter.key, headers=letter.headers, timestamp=when)
+            if isinstance(error, RecordTooLargeError):  # the dead-letter topic would reject the value too
+                return send(msgspec.structs.replace(record, value=None), VALUE_LEFT_OUT)
+            return send(record)
         except RecordTooLargeError as too_large:
             self.log.warn("incomplete dead letters", "a dead letter has no key or value: %s", too_large)
-            return producer.send(topic, None, None, headers=(*about, VALUE_LEFT_OUT))
+            return send(Record(), VALUE_LEFT_OUT)
 
     def _about(self, record: Record, error: Exception, stage: str) -> Headers:
         facts: dict[str, Any] = {

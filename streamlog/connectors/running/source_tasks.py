@@ -164,6 +164,6 @@ class SharedSourceConnector(Connector):
             raise TaskFailedError(failed.error)
         retrying = next((task for task in tasks if task.state == RETRYING), None)
         self.error = retrying.error if retrying else None
-        self._failures = 0
+        self.refusals.failed_calls = 0
         self.state = RETRYING if retrying else PAUSED if self.is_paused and RUNNING not in states else RUNNING
         return have_ended if tasks else self.is_ending

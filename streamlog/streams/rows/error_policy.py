@@ -10,7 +10,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.letters import LetterTopic
+from streamlog.client.cluster.letters import STREAMS_PREFIX, LetterTopic, fitted
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.groups.error_policy import check_on_error as check_on_error
 from streamlog.client.groups.resent_copies import original_of
@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.tasks.task import OutputRecords
 
-_HEADER_PREFIX: Final = "__streams.errors."
-"""The prefix of the error headers. If a record fails again, they are replaced."""
 _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 
 
@@ -46,7 +44,9 @@ class Faults:
         self.log = LimitedLog("streamlog.streams", f"application {application!r}", runtime_of(cluster).clock)
         self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
         self.dead_letters = dead_letters
-        self._letter_topic = None if dead_letters is None else LetterTopic(cluster, dead_letters)
+        self._letter_topic = (
+            None if dead_letters is None else LetterTopic(cluster, dead_letters, STREAMS_PREFIX)
+        )
         self.letters: list[Record] = []
         """The records to write to the dead-letter topic."""
         self.culprits: dict[tuple[TopicPartition, int], tuple[Exception, str]] = {}
@@ -61,6 +61,10 @@ class Faults:
     def start_batch(self) -> None:
         """Discard the dead letters of the previous batch, which was either committed or abandoned."""
         self.letters = []
+
+    def letters_within(self, bytes_max: int) -> list[Record]:
+        """Return the batch's dead letters, without the details that would exceed a producer's size limit."""
+        return [fitted(letter, bytes_max) for letter in self.letters]
 
     def finish_batch(self) -> None:
         """Note that the current batch has been committed."""
@@ -101,8 +105,10 @@ class Faults:
                 ("exception", type(error).__name__),
                 ("message", str(error)[:1000]),
             ]
-            headers = tuple((_HEADER_PREFIX + name, text.encode()) for name, text in about)
-            self.letters.append(self._letter_topic.dated(record, headers))
+            headers = tuple(
+                (STREAMS_PREFIX + name, text.encode(errors="backslashreplace")) for name, text in about
+            )
+            self.letters.append(self._letter_topic.dated(record, headers, error, 1))
 
     def judge_tick(self, partition: int, now_ms: int, error: Exception, step: str) -> None:
         """Apply the error policy to a failed timer. A callable gets a record with no topic."""
@@ -142,9 +148,8 @@ class Faults:
         """Report a record that is skipped, before its letter is written to `topic`. A timer's has no topic."""
         what = describe_record(record) if record.topic else f"a timer of partition {record.partition}"
         outcome = "is skipped" if topic is None else f"goes to {topic!r}"
-        self.log.warn(
-            "skipped records", "%s failed in %s and %s: %s", what, step, outcome, describe_error(error)
-        )
+        message = "%s failed in %s and %s: %s"
+        self.log.error("skipped records", message, what, step, outcome, describe_error(error), exc_info=error)
 
     def miss(self, count: int) -> None:
         """Take note of input records that were deleted before they were read. The consumer has logged them."""
@@ -170,5 +175,5 @@ class Faults:
 
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""
-        found = self._cluster.topic(partition.topic)[partition.partition].read(offset, 1)
-        return original_of(found[0])
+        records = self._cluster.topic(partition.topic)[partition.partition].read(offset, 1)
+        return original_of(records[0])

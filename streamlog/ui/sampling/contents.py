@@ -10,7 +10,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import Record, connectors
+from streamlog.client.cluster.letters import ERROR_HEADER
 from streamlog.errors import StreamlogError
+from streamlog.errors.tracebacks import TRACEBACK_BYTES_MAX, shortened
 from streamlog.runtime import Runtime
 from streamlog.ui.browsing.values import decode, preview
 from streamlog.ui.formatting import visible
@@ -27,8 +29,11 @@ FORMATS_MAX: Final = 50
 FORMAT_MS: Final = 60_000
 LETTERS_MAX: Final = 10_000
 EXAMPLES_MAX: Final = 10
-_ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
-_CONNECT_NAMES: Final = {"exception.class.name": "exception", "exception.message": "message"}
+_CONNECT_NAMES: Final = {
+    "exception.class.name": "exception",
+    "exception.message": "message",
+    "exception.stacktrace": "stacktrace",
+}
 _VARIABLE: Final = re.compile(r"\b[0-9a-f-]{16,}\b|\d+(?:\.\d+)?")
 """The parts of an error message that differ between records with the same problem: ids and numbers."""
 
@@ -43,6 +48,8 @@ class Letter(msgspec.Struct, frozen=True):
     message: str
     key: str
     value: str
+    attempts: int | None
+    failed_ms: int | None
 
 
 class LetterGroup(msgspec.Struct):
@@ -53,6 +60,8 @@ class LetterGroup(msgspec.Struct):
     positions: list[tuple[int, int]] = []
     examples: list[Letter] = []
     newest_ms: int = 0
+    traceback: str = ""
+    """The traceback of the first example that has one."""
 
 
 class Letters(msgspec.Struct, frozen=True):
@@ -75,12 +84,20 @@ class ContentsSample(msgspec.Struct, frozen=True):
 
 def error_facts(record: Record) -> dict[str, str]:
     """Return the error headers of a dead letter, under the names that streams applications give them."""
-    found = ((_ERROR_HEADER.fullmatch(name), value) for name, value in record.headers)
+    matches = ((ERROR_HEADER.fullmatch(name), value) for name, value in record.headers)
     return {
-        _CONNECT_NAMES.get(match[1], match[1]): (value or b"")[:2_000].decode(errors="replace")
-        for match, value in found
+        _CONNECT_NAMES.get(match[1], match[1]): shortened(value or b"", TRACEBACK_BYTES_MAX).decode(
+            errors="replace"
+        )
+        for match, value in matches
         if match
     }
+
+
+def traceback_of(record: Record) -> str:
+    """Return a dead letter's traceback for a page, or an empty string if it has none."""
+    text = error_facts(record).get("stacktrace", "")
+    return visible(connectors.without_passwords(text), 2 * TRACEBACK_BYTES_MAX)
 
 
 def read_letters(cluster: Cluster, topic: str) -> Letters:
@@ -90,7 +107,7 @@ def read_letters(cluster: Cluster, topic: str) -> Letters:
     for record in islice(pending, LETTERS_MAX):
         facts = error_facts(record)
         error = visible(facts.get("exception", "Unknown error").rpartition(".")[2], 80)
-        message = visible(connectors.without_passwords(facts.get("message", "")), 400)
+        message = visible(connectors.without_passwords(facts.get("message", "")[:2_000]), 400)
         pattern = _VARIABLE.sub("…", message)
         group = groups.get((error, pattern)) or groups.setdefault(
             (error, pattern), LetterGroup(error, pattern)
@@ -99,6 +116,7 @@ def read_letters(cluster: Cluster, topic: str) -> Letters:
         group.newest_ms = max(group.newest_ms, record.timestamp)
         if len(group.examples) < EXAMPLES_MAX:
             group.examples.append(_letter(cluster, record, facts, message))
+            group.traceback = group.traceback or traceback_of(record)
         count += 1
     ordered = sorted(groups.values(), key=lambda group: -len(group.positions))
     return Letters(topic, count, next(pending, None) is None, ordered)
@@ -110,7 +128,14 @@ def _letter(cluster: Cluster, record: Record, facts: dict[str, str], message: st
         origin = f"{origin}-{facts.get('partition', '?')}@{facts['offset']}"
     key, value = preview(decode(cluster, record, is_key=True)), preview(decode(cluster, record))
     shown = None if origin is None else visible(origin)
-    return Letter(record.partition, record.offset, record.timestamp, shown, message, key, value)
+    attempts, failed_ms = _number(facts.get("attempts", "")), _number(facts.get("time", ""))
+    return Letter(
+        record.partition, record.offset, record.timestamp, shown, message, key, value, attempts, failed_ms
+    )
+
+
+def _number(text: str) -> int | None:
+    return int(text) if text.isdecimal() and len(text) < 19 else None
 
 
 class ContentsProbe(Probe[ContentsSample]):

@@ -42,6 +42,7 @@ def _described(group: LetterGroup) -> dict[str, Any]:
         "count": len(group.positions),
         "newest_ms": group.newest_ms,
         "examples": group.examples,
+        "traceback": group.traceback,
     }
 
 
@@ -55,14 +56,16 @@ def _find(topic: str) -> Letters:
 @page(blueprint, "/letters")
 def letters() -> Response:
     probe = current_site().sampler.contents
-    found = probe.result.letters
-    topic = request.args.get("topic") or max(found, key=lambda name: bool(found[name].count), default=None)
+    by_topic = probe.result.letters
+    topic = request.args.get("topic") or max(
+        by_topic, key=lambda name: bool(by_topic[name].count), default=None
+    )
     chosen = None if topic is None else _find(topic)
     if chosen is not None and chosen.topic_id:
         note_topics({chosen.topic: chosen.topic_id})
     groups, paging = paged([] if chosen is None else chosen.groups, GROUPS_SHOWN)
     data = {
-        "topics": {name: letters.count for name, letters in found.items()},
+        "topics": {name: letters.count for name, letters in by_topic.items()},
         "topic": topic,
         "is_complete": chosen is None or chosen.is_complete,
         "groups": [_described(group) for group in groups],

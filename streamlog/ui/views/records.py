@@ -15,6 +15,7 @@ from streamlog.errors import OffsetOutOfRangeError, StreamlogError
 from streamlog.ui.browsing import values
 from streamlog.ui.browsing.values import Value, decode, decode_plain, preview
 from streamlog.ui.formatting import size, visible
+from streamlog.ui.sampling.contents import traceback_of
 from streamlog.ui.sampling.partitions import TopicSample
 from streamlog.ui.views.pages import (
     action,
@@ -115,6 +116,7 @@ def record_detail(topic: TopicSample, position: str) -> dict[str, Any]:
         "value": _described(decode(site.cluster, record), f"{topic.name}-value"),
         "headers": headers,
         "header_count": len(record.headers),
+        "traceback": traceback_of(record),
         "committed_by": committed,
     }
 

@@ -146,7 +146,7 @@ def test_dead_letters_can_be_sent_again():
             assert letters[-1].key == b"ann" and letters[-1].timestamp == 2 and about["trace"] == b"2"
             assert about["__streams.errors.topic"] == b"clicks"
             earlier = [name for name in about if name.startswith("__streamlog.earlier.__streams.errors.")]
-            assert len(earlier) == 7 * (times - 1) and len(letters[-1].headers) == 8 + len(earlier)
+            assert len(earlier) == 10 * (times - 1) and len(letters[-1].headers) == 11 + len(earlier)
             with cluster.producer() as producer:
                 letter = letters[-1]
                 producer.send(

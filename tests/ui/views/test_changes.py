@@ -82,6 +82,28 @@ def test_letters_of_a_streams_application_have_their_error(console: Client) -> N
     (group,) = console.json("/letters?topic=failed")["groups"]
     assert (group["error"], group["examples"][0]["origin"]) == ("ZeroDivisionError", "orders-0@0")
     assert "division by zero" in group["pattern"]
+    assert "in <lambda>" in group["traceback"] and group["examples"][0]["attempts"] == 1
+
+
+def test_letter_shows_its_traceback_attempts_and_time_as_text(console: Client) -> None:
+    about = [
+        ("attempts", b"17"),
+        ("time", b"86400000"),
+        ("exception.stacktrace", b"at <script>\x1b pwd=hunter2"),
+    ]
+    with console.site.cluster.producer() as producer:
+        for headers in (about, [("attempts", b"<b>"), ("time", b"9" * 5_000)]):
+            named = [(f"__connect.errors.{name}", value) for name, value in headers]
+            producer.send("orders-dead", b"1", headers=named)
+    console.sample()
+    page, shown = console.page("/letters"), "at &lt;script&gt;\\x1b pwd=***</pre>"
+    assert shown in page and ">17<" in page and "1970-01-02 00:00:00.000" in page
+    assert shown in console.page("/topics/orders-dead/messages?record=0@3")
+    _, group = console.json("/letters")["groups"]
+    assert [(each["attempts"], each["failed_ms"]) for each in group["examples"]] == [
+        (17, 86_400_000),
+        (None, None),
+    ]
 
 
 def test_failing_connector_is_reported_and_controlled(console: Client) -> None:

@@ -18,12 +18,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.groups.worker import describe_record
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import InvalidTopicError, SerializationError
+from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import plural
-from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.limited_log import LimitedLog
 from streamlog.sql import syntax
 from streamlog.sql.conversions import IGNORED, Problem, Problems, combined, report_nulls
 from streamlog.sql.functions.signatures import Implementation
@@ -156,13 +158,14 @@ class QueryFaults(Faults):
         """
         name, topic = ("", None) if entry is None else (entry.name, dead_letters_of(entry))
         super().__init__(cluster, name, "skip", topic)
+        self.log = LimitedLog("streamlog.sql", f"query {name}", runtime_of(cluster).clock)
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
         if entry is None or (entry.on_error is None and entry.dead_letters is None):
             self._policy = ErrorPolicy("skip", may_skip=lambda error: not _is_from_function(error))
         elif entry.on_error == "raise":
             self._policy = ErrorPolicy("raise")
         self._skipped: Problems = {}
-        self._has_skipped = False
+        self._has_letter_topic = False
         self.nulls: Problems = {}
         self.bytes_max: dict[str, int] = {}
 
@@ -209,15 +212,19 @@ class QueryFaults(Faults):
         return f"a result of partition {partition} failed in {step}: {reason}"
 
     def _report_skipped(self, record: Record, error: Exception, step: str, topic: str | None) -> None:
-        """Count a skipped record. For the first of a run, also create the dead-letter topic and log a warning."""
+        """Count a skipped record. A persistent query also logs it, and creates its dead-letter topic if needed."""
         place = (record.topic, record.partition, record.offset) if record.topic else None
-        if place is not None and self._entry is not None and not self._has_skipped:
-            if self.dead_letters is not None and self.dead_letters not in self._cluster.topics:
-                DerivedTopics(self._cluster, self._inputs).create(self.dead_letters, 1, OUTPUT)
-            message = "query %s skips %s: %s. SHOW QUERIES EXTENDED counts such records"
-            Logger("streamlog.sql").log(
-                WARNING, message, self._entry.name, describe_record(record), summary(error)
+        if self._entry is not None:
+            if topic is not None and not self._has_letter_topic:
+                if topic not in self._cluster.topics:
+                    DerivedTopics(self._cluster, self._inputs).create(topic, 1, OUTPUT)
+                self._has_letter_topic = True
+            self.log.error(
+                "skipped records",
+                "skipped %s: %s. SHOW QUERIES EXTENDED counts such records",
+                describe_record(record) if place else f"a result of partition {record.partition}",
+                without_passwords(summary(error)),
+                exc_info=error if _is_from_function(error) else None,  # SQL's own frames would not help
             )
-            self._has_skipped = True
         kind = DROPPED if place is None else self.dead_letters or DROPPED
         self._skipped = combined(self._skipped, {kind: Problem(1, summary(error), place)})
