@@ -38,8 +38,10 @@ def build_extension(directory: Path) -> Path:
 
 
 def is_wanted() -> bool:
-    """Return whether to build the extension. It relies on the GIL, so free-threaded Python skips it."""
-    return not os.environ.get("STREAMLOG_PURE_PYTHON") and getattr(sys, "_is_gil_enabled", lambda: True)()
+    """Return whether to build the extension. It needs POSIX and the GIL, which free-threaded Python lacks."""
+    if sys.platform == "win32" or os.environ.get("STREAMLOG_PURE_PYTHON"):
+        return False
+    return getattr(sys, "_is_gil_enabled", lambda: True)()
 
 
 try:

@@ -134,6 +134,7 @@ nav:
       - Performance: performance.md
       - differences-from-kafka.md
       - Changelog: repository/CHANGELOG.md
+      - Security: repository/SECURITY.md
   - Internals:
       - internals/architecture.md
       - internals/turns.md

@@ -3,11 +3,11 @@ name: CI
 on:
   push:
     branches: [main]
-    tags: ["v*"]
   pull_request:
   schedule:
     - cron: "17 2 * * *"
   workflow_dispatch:
+  workflow_call:
 
 permissions:
   contents: read
@@ -24,8 +24,33 @@ jobs:
           python-version: "3.11"
       - run: .ci/run
 
+  suite:
+    if: github.event_name != 'schedule'
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-latest, macos-latest, windows-latest]
+        python: ["3.10", "3.11", "3.12", "3.13", "3.14", "3.15"]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 60
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: ${{ matrix.python }}
+          allow-prereleases: true
+      - run: pip install -e '.[cli,test]'
+      - name: The README's test command
+        run: pytest
+      - name: The tests of the internals, many of which use POSIX features
+        if: runner.os != 'Windows'
+        run: pip install -e '.[check]' && pytest tests
+
   full:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.workflow == 'CI' && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:
@@ -36,7 +61,7 @@ jobs:
       - run: .ci/full
 
   long:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.workflow == 'CI' && (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch')
     runs-on: ubuntu-latest
     timeout-minutes: 360
     steps:
@@ -46,27 +71,3 @@ jobs:
           python-version: "3.11"
       - run: pip install -e '.[dev]'
       - run: make long
-
-  wheels:
-    if: github.event_name == 'push' || github.event_name == 'workflow_dispatch'
-    strategy:
-      fail-fast: false
-      matrix:
-        os: [ubuntu-latest, ubuntu-24.04-arm, macos-latest]
-    runs-on: ${{ matrix.os }}
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          python-version: "3.13"
-      - run: pip install 'cibuildwheel>=3.1'
-      - run: cibuildwheel --output-dir wheelhouse
-        env:
-          # The C extension relies on the GIL, so there are no wheels for free-threaded builds.
-          CIBW_BUILD: cp310-* cp311-* cp312-* cp313-* cp314-* cp315-*
-          CIBW_SKIP: "*-musllinux_*"
-          CIBW_TEST_COMMAND: python -c "from streamlog._native import speedups; assert speedups" && streamlog demo
-      - uses: actions/upload-artifact@v4
-        with:
-          name: wheels-${{ matrix.os }}
-          path: wheelhouse/*.whl
