@@ -35,7 +35,7 @@ from streamlog.client.producing.checks import checked_outgoing
 from streamlog.client.producing.failures import attach
 from streamlog.client.producing.gate import SPACE_POLL_MS
 from streamlog.client.producing.producer import Producer as BlockingProducer
-from streamlog.client.producing.producer import backend_of, record_serializer_of
+from streamlog.client.producing.producer import backend_of, not_transactional_error, record_serializer_of
 from streamlog.client.producing.producer_batch import SentMany
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
@@ -97,6 +97,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         self._failed_deferred: list[DeferredSend | SendingMany] = []
         self._transaction: Transaction | None = None
         self._ending: asyncio.Future[Any] | None = None
+        transactions = self._backend.transactions
+        self._transaction_queue = None if transactions is None else transactions.new_queue()
 
     def __repr__(self) -> str:
         return f"<aio {repr(self._blocking)[1:]}"
@@ -178,6 +180,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         """
         if on_delivery is not None:
             raise unknown_argument(self.send, {"on_delivery": on_delivery})
+        if self._transaction is not None:
+            self._transaction._check_sender()
         record = (topic, value, key, headers, partition, timestamp)
         if not self._deferred and not self._needs_look_up(topic) and not self._backend.is_full:
             return self._blocking.send(*record)
@@ -203,6 +207,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
                 It resolves to a sequence of completed futures in the order of `items`, whose `result()`
                 method returns the metadata of all records.
         """
+        if self._transaction is not None:
+            self._transaction._check_sender()
         blocking, backend = self._blocking, self._backend
         listed = items if isinstance(items, list) else list(items)
         must_wait = bool(self._deferred) or self._needs_look_up(topic) or backend.is_full
@@ -247,6 +253,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             ConfigError: The columns differ in length.
             InvalidTimestampError: A timestamp is invalid or outside the range that the topic accepts.
         """
+        if self._transaction is not None:
+            self._transaction._check_sender()
         backend = self._backend
         backend.check_sending()
         columns: tuple[Any, ...] = (values, keys, timestamps, headers)
@@ -270,7 +278,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
 
         The transaction is committed when the block ends. It is aborted if the block raises an exception or
         the task is cancelled. While it is open, it includes the records that any task sends with this
-        producer.
+        producer. If another task has a transaction open, entering the block waits for it, for up to
+        `max_block_ms`.
 
         Args:
             consumer: A `streamlog.aio` consumer whose offsets are committed atomically with the records. If
@@ -281,8 +290,10 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             A transaction that has not begun yet.
 
         Raises:
-            IllegalStateError: The producer has no `transactional_id` or, on entering the block, another
-                transaction is open.
+            IllegalStateError: The producer has no `transactional_id` or, on entering the block, the same
+                task has a transaction open.
+            ProducerBusyError: On entering the block, the wait for other tasks exceeded `max_block_ms`.
+            ClosedError: The producer was closed before the block ended, so nothing was committed.
             ConfigError: The consumer is not an asyncio consumer or, on entering the block, has no group or
                 has auto-commit enabled.
             ProducerFencedError: On entering the block, a newer producer has the same `transactional_id`.
@@ -297,11 +308,11 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         from streamlog.aio.transactions import Transaction, checked
 
         self._backend.check_open()
-        if self._backend.transactions is None:
-            self._blocking.transaction()  # raises IllegalStateError
+        if self._transaction_queue is None:
+            raise not_transactional_error()
         if consumer is not None:
             checked(consumer)
-        return Transaction(self, consumer)
+        return Transaction(self, consumer, self._transaction_queue)
 
     def _track_transition(self, ending: asyncio.Future[Any]) -> None:
         """Track the beginning or end of a transaction, so that the next operation waits for it."""
@@ -361,6 +372,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             raise unknown_argument(self.close, others)
         if self._backend.is_closed or self._workers.is_foreign:
             return
+        if self._transaction_queue is not None:
+            self._transaction_queue.close()
         try:
             if self._transaction is not None and self._backend.transactions is not None:
                 self._backend.transactions.close_within(timeout)

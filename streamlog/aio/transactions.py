@@ -4,22 +4,28 @@
 
 Invariants:
  1. A producer runs only one begin, commit or abort at a time. Each runs to completion even if the awaiting
-    task is cancelled, and the next one waits for it, so a record never ends up in the wrong transaction.
+    task is cancelled. Tasks wait for their transactions in the loop, in a `TransactionQueue`, without
+    occupying a thread.
  2. A commit or abort has exclusive access to the consumer passed to `producer.transaction()`. Other
     consumers passed to `commit_offsets` are then notified of their committed offsets, one at a time.
  3. Deferred records are those that `send` queued because batching them would have blocked. A commit waits
     until all of them have been batched or have failed. An abort fails them.
+ 4. A task that was created in a block, and outlives its abort, cannot send in another task's transaction.
 """
 
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.missing_await import NeedsAsyncWith
 from streamlog.client.producing.failures import attach
+from streamlog.client.transactions.queue import Entry, TransactionQueue, nesting_error
+from streamlog.client.transactions.transaction import rewind_unprocessed, state_of
 from streamlog.errors import (
     ClosedError,
     ConfigError,
@@ -44,10 +50,15 @@ class Transaction(NeedsAsyncWith):
     Create one with `producer.transaction()` and use it in an `async with` statement. It is committed when the
     block ends, and aborted if the block raises an exception or the task is cancelled. A transaction can be
     used only once.
+
+    A producer runs one transaction at a time. Other tasks that enter a block wait, in order of arrival, for
+    up to `max_block_ms`.
     """
 
-    def __init__(self, producer: Producer, consumer: Consumer | None) -> None:
+    def __init__(self, producer: Producer, consumer: Consumer | None, queue: TransactionQueue) -> None:
         self._producer = producer
+        self._queue = queue
+        self._entry: Entry | None = None
         self._consumer = consumer
         self._others: list[Consumer] = []
         self._blocking: BlockingTransaction | None = None
@@ -59,22 +70,39 @@ class Transaction(NeedsAsyncWith):
         )
 
     async def __aenter__(self) -> Self:
-        producer = self._producer
-        if self._blocking is not None or producer._transaction is self:
+        producer, queue = self._producer, self._queue
+        if self._blocking is not None or (self._entry is not None and self._entry in queue):
             raise IllegalStateError(
                 "a transaction can be used only once; call producer.transaction() to create a new one"
             )
-        if producer._transaction is not None:
-            raise IllegalStateError("this producer already has an open transaction; commit or abort it first")
-        producer._transaction = self  # set before awaiting, because another task may try to begin one
+        caller, other = weakref.ref(asyncio.current_task() or self), producer._transaction
+        if other is not None and other._entry is not None and other._entry.caller == caller:
+            raise nesting_error()
+        waiter = producer._workers.waiter()
+        entry = self._entry = Entry(queue, caller, self._consumer, waiter)
+        queue.join(entry)
         try:
+            while (wait_ms := queue.wait_ms(entry)) is not None:
+                await waiter.park(wait_ms / 1000)
+            producer._transaction = self
             await producer._wait_for_transitions()
             await self._begin()
-        except BaseException:
-            if producer._transaction is self:
-                producer._transaction = None
+        except BaseException as error:
+            await self._undo_begin(entry, error)
             raise
         return self
+
+    async def _undo_begin(self, entry: Entry, error: BaseException) -> None:
+        """Let the next task begin, and rewind the consumer to the records that were polled for this one."""
+        if self._producer._transaction is self:
+            self._producer._transaction = None
+        must_rewind = not (
+            self._queue.is_consumer_in_use(entry) or isinstance(error, (ConfigError, GeneratorExit))
+        )
+        self._queue.leave(entry)
+        if self._consumer is not None and must_rewind:
+            with suppress(ClosedError):
+                await calls_of(self._consumer).run(rewind_unprocessed)
 
     async def _begin(self) -> None:
         producer, consumer = self._producer, self._consumer
@@ -87,7 +115,7 @@ class Transaction(NeedsAsyncWith):
         try:
             await asyncio.shield(beginning)
         except asyncio.CancelledError:
-            blocking.forget_consumer()  # no records were read, so there is nothing to rewind
+            blocking.forget_consumer()  # `_undo_begin` rewinds it, with exclusive access
             producer._track_transition(
                 asyncio.ensure_future(_abort_cancelled_begin(producer, beginning, blocking))
             )
@@ -97,7 +125,11 @@ class Transaction(NeedsAsyncWith):
     async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         if self._producer._workers.is_foreign:
             return
+        if self._queue.context_entry() is self._entry:
+            self._queue.clear_context()
         if not self._is_open:
+            if self._blocking is not None and exception is None:
+                state_of(self._blocking)[1].check_not_aborted_by_close()
             if self._ending is not None and exception is None:
                 await asyncio.wait([self._ending])  # another task is ending it and receives any error
             return
@@ -197,6 +229,7 @@ class Transaction(NeedsAsyncWith):
         """Abort the transaction because its producer is being closed."""
         await self._producer._wait_for_transitions()  # the transaction may still be beginning
         if self._is_open:
+            state_of(self._open())[1].is_aborted_by_close = True
             try:
                 await self.abort()
             except (ClosedError, ProducerFencedError, InvalidProducerIdMappingError):
@@ -211,6 +244,7 @@ class Transaction(NeedsAsyncWith):
         if blocking is None:
             raise IllegalStateError("this transaction has not begun; use it in an `async with` statement")
         if not self._is_open:
+            state_of(blocking)[1].check_not_aborted_by_close()
             raise IllegalStateError("this transaction has ended")
         return blocking
 
@@ -222,7 +256,28 @@ class Transaction(NeedsAsyncWith):
         producer._take_unreported_failures()  # do not report this transaction's failures later
         self._ending = asyncio.ensure_future(self._ended(end))
         producer._track_transition(self._ending)
+        self._ending.add_done_callback(lambda _: self._leave_queue())
         await asyncio.shield(self._ending)
+
+    def _leave_queue(self) -> None:
+        entry, blocking = self._entry, self._blocking
+        assert entry is not None
+        entry.is_aborted = blocking is not None and not state_of(blocking)[1].is_committed
+        self._queue.leave(entry)
+
+    def _check_sender(self) -> None:
+        """Reject a send by a task that belongs to another task's aborted transaction."""
+        inherited, own = self._queue.context_entry(), self._entry
+        if (
+            inherited is not None
+            and inherited.is_aborted
+            and own is not None
+            and inherited.caller != own.caller
+        ):
+            raise TransactionAbortableError(
+                "the record was not sent: this task was started in a transaction that has been aborted, and "
+                "the open transaction belongs to another task"
+            )
 
     async def _ended(self, end: Callable[[], None]) -> None:
         blocking = self._blocking

@@ -176,7 +176,7 @@ class ProducerConfig(Role, frozen=True, kw_only=True):
         int,
         _MS_LONG,
         "How long `send` blocks on a full buffer before it raises BufferExhaustedError. Also limits the "
-        "wait for the transaction coordinator.",
+        "waits for the transaction coordinator and for the transactions of other threads.",
     ] = 60_000
     max_request_size: Annotated[int, _BYTES, "Maximum size of a record, in bytes before compression."] = (
         1_048_576

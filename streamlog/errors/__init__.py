@@ -7,7 +7,7 @@ StreamlogError
   usage                ConfigError (40), SerializationError, DeserializationError, ClosedError,
                        UnknownNameError, IllegalStateError, ReentrantCallError, ForeignThreadError,
                        DamagedFileError, UnsupportedOperationError
-  producer, consumer   DeliveryError, BufferExhaustedError, CommitFailedError,
+  producer, consumer   DeliveryError, BufferExhaustedError, ProducerBusyError, CommitFailedError,
                        NoOffsetForPartitionError, LogTruncationError
   listener             ListenerError
   simulation           SimulationStalledError
@@ -129,6 +129,10 @@ class DeliveryError(StreamlogError, RuntimeError, indefinite=True):
 
 class BufferExhaustedError(StreamlogTimeoutError, indefinite=False):
     """The producer's buffer stayed full for `max_block_ms`. The record was not accepted."""
+
+
+class ProducerBusyError(StreamlogTimeoutError, IllegalStateError, indefinite=False):
+    """Other threads or tasks kept a transaction open for `max_block_ms`. This transaction did not begin."""
 
 
 class CommitFailedError(StreamlogError, RuntimeError):
@@ -359,6 +363,7 @@ __all__ = [
     "OutOfOrderSequenceError",
     "PolicyViolationError",
     "PreferredLeaderNotAvailableError",
+    "ProducerBusyError",
     "ProducerFencedError",
     "QueryCancelledError",
     "ReadOnlyError",

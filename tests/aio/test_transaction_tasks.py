@@ -74,7 +74,7 @@ async def transact(producer: Any, value: bytes = b"x") -> None:
 
 
 @in_loop
-async def test_only_one_of_two_concurrent_begins_succeeds() -> None:
+async def test_second_of_two_concurrent_begins_waits_for_the_first() -> None:
     async with streamlog.aio.open(":memory:") as cluster:
         await filled(cluster)
         for numbers in ((0, 1), (1, 0)):
@@ -82,12 +82,14 @@ async def test_only_one_of_two_concurrent_begins_succeeds() -> None:
             producer = cluster.producer(transactional_id="t")
             async with cluster.consumer_group("g", ["in"], **OWN).consumer() as consumer:
                 both = [producer.transaction(consumer), producer.transaction()]
-                begun = await asyncio.gather(*(both[n].__aenter__() for n in numbers), return_exceptions=True)
-                assert begun[0] is both[numbers[0]] and isinstance(begun[1], IllegalStateError), begun
-                producer.send("out", b"x")
-                await both[numbers[0]].__aexit__(None, None, None)
-                async with both[numbers[1]]:
-                    producer.send("out", b"y")
+                first, second = (asyncio.ensure_future(both[number].__aenter__()) for number in numbers)
+                transaction = await first
+                await producer.send("out", b"x")
+                assert not second.done()
+                await transaction.commit()
+                transaction = await second
+                producer.send("out", b"y")
+                await transaction.commit()
             await producer.close()
         assert await values(cluster, "out") == [b"x", b"y"] * 2
 

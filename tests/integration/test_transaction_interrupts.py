@@ -17,8 +17,9 @@ from unittest.mock import patch
 import pytest
 
 import streamlog
+from streamlog.client.producing.producer import backend_of
 from streamlog.client.transactions.transaction import Transaction
-from streamlog.errors import IllegalStateError
+from streamlog.errors import IllegalStateError, ProducerBusyError
 from tests.broker.builders import in_thread
 from tests.broker.interrupting import KINDS, count_places, interrupted_at, places
 from tests.waiting import until
@@ -34,7 +35,9 @@ CYCLES_MAX = 100
 class Pipeline:
     """An input topic, an output topic, and the clients that copy between them."""
 
-    def __init__(self, brokers: int) -> None:
+    def __init__(self, brokers: int, may_be_stuck: bool = False) -> None:
+        self.may_be_stuck = may_be_stuck
+        """Whether a transaction that has ended may block the next, which takes two interrupts."""
         self.cluster: Any = streamlog.open(":memory:", brokers=brokers, sync="off")
         self.cluster.create_topic("in", replication_factor=brokers)
         self.cluster.create_topic("out", partitions=2, replication_factor=brokers)
@@ -53,8 +56,10 @@ class Pipeline:
     def go_on(self) -> None:
         try:
             self.cycle()
-        except IllegalStateError as told:
-            assert "and create a new one" in str(told)
+        except IllegalStateError as error:
+            assert "and create a new one" in str(error)
+            if isinstance(error, ProducerBusyError):
+                assert self.may_be_stuck or "in a transaction" in repr(self.producer)
             self.producer.close()
             self.consumer.close()
             self.consumer = self.group.consumer()
@@ -62,6 +67,8 @@ class Pipeline:
 
     def finish(self) -> Counter[int]:
         """Copy the remaining records and count the committed output values."""
+        transactions: Any = backend_of(self.producer).transactions
+        transactions.queue._max_block_ms = 0  # this runs in another thread, which would wait for a minute
         for _ in range(CYCLES_MAX):
             if sum(self.group.lag().values()) == 0:
                 break
@@ -78,7 +85,7 @@ def struck_in_abort(place: int | None, kind: type[BaseException]) -> Iterator[li
     if place is None:
         yield struck
         return
-    abort = Transaction.abort
+    abort = Transaction._abort
 
     def strikes(transaction: Transaction) -> None:
         if struck:
@@ -88,7 +95,7 @@ def struck_in_abort(place: int | None, kind: type[BaseException]) -> Iterator[li
         if struck[0] is not None:
             raise kind(struck[0])
 
-    with patch.object(Transaction, "abort", strikes):
+    with patch.object(Transaction, "_abort", strikes):
         yield struck
     struck.append(None)  # do not interrupt the abort of a later close
 
@@ -102,7 +109,7 @@ def storm(brokers: int, count: int, *, twice: bool) -> None:
     print(f"{total} places, seed {SEED}")
     for first in places(total, count, SEED):
         second = 1 + int(chance.random() ** 2 * ABORT_PLACES) if twice else None
-        pipeline = Pipeline(brokers)
+        pipeline = Pipeline(brokers, may_be_stuck=twice)
         kind = KINDS[first % 2]
         with struck_in_abort(second, kind) as again:
             where = f"place {first}: {interrupted_at(first, pipeline.cycle, kind)}, {second}: {again}"

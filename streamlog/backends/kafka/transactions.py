@@ -9,6 +9,7 @@ Sources: KIP-98, KIP-447, KIP-890; librdkafka, INTRODUCTION.md (transactional pr
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import KafkaError, KafkaException
@@ -79,9 +80,8 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         """The librdkafka client that currently owns the transactional ID."""
         self._rejection: TransactionAbortableError | None = None
         """The error raised for a rejected record. Its cause is attached once librdkafka reports it."""
-        super().__init__(connection, config, loop)
-        self.producer = self
-        self.is_in_loop = loop is not None
+        KafkaProducer.__init__(self, connection, config, loop)
+        TransactionBackend.__init__(self, self, connection.runtime, loop is not None)
         if loop is not None:
             return
         try:
@@ -180,11 +180,14 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
         outcome.
         """
         if ongoing.is_committed is None:
-            self._abort(ongoing)
+            # A polling thread must not abort while another thread begins the next transaction.
+            self.exclusively(partial(self._abort, ongoing), ongoing)
         if self.in_doubt is ongoing:
             self.in_doubt = None
 
     def _abort(self, ongoing: Ongoing) -> None:
+        if ongoing.is_committed is not None:
+            return  # another thread has resolved it meanwhile
         is_committed = False
         try:
             if self._pending_abort is ongoing:

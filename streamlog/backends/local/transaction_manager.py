@@ -67,6 +67,8 @@ def transactional_accumulator(
 class TransactionManager(TransactionBackend):
     """The transactions of one accumulator."""
 
+    producer: RecordAccumulator
+
     def __init__(
         self,
         backend: WritableBackend,
@@ -74,10 +76,7 @@ class TransactionManager(TransactionBackend):
         stamp: tuple[int, int],
         is_in_loop: bool,
     ) -> None:
-        self.config = accumulator.config
-        self.clock = backend.runtime.clock
-        self.is_in_loop = is_in_loop
-        self.producer: RecordAccumulator = accumulator
+        super().__init__(accumulator, backend.runtime, is_in_loop)
         self.identity = TransactionalIdentity(str(self.config.transactional_id), *stamp)
         self.identity.last_response_ms = self.clock.monotonic_ms()
         accumulator.sender.identity = self.identity

@@ -43,6 +43,11 @@ class DeliveryCallbacks:
     def waiting(self) -> bool:
         return bool(self._batches)
 
+    @property
+    def is_inside(self) -> bool:
+        """Whether the caller is a delivery callback. Another thread's flush may be waiting for it."""
+        return self._runs_in == self._runtime.caller()
+
     def add(self, batch: ProducerBatch, callback: Callback, future: SendFuture | None = None) -> None:
         """Schedule `callback` to run when the batch is written or has failed.
 
@@ -107,7 +112,7 @@ class DeliveryCallbacks:
 
         Return immediately when called from a callback, which would otherwise wait for itself.
         """
-        if not (self._batches or self._runs_in) or self._runs_in == self._runtime.caller():
+        if not (self._batches or self._runs_in) or self.is_inside:
             return
         # Wait for the next `run`: one in progress may miss batches that completed after it began.
         round_after = self._begun + 1

@@ -371,6 +371,9 @@ class Producer(SuggestsNames):
         The transaction begins when the block is entered. It is committed when the block ends and aborted if
         the block raises an exception. The producer must have a `transactional_id`.
 
+        If another thread has a transaction open, entering the block waits for it, for up to `max_block_ms`.
+        While a transaction is open, it includes the records that any thread sends with this producer.
+
         Args:
             consumer: A consumer whose offsets are committed atomically with the records, for exactly-once
                 processing. If the transaction is aborted, the consumer rewinds so that it returns its
@@ -380,8 +383,10 @@ class Producer(SuggestsNames):
             A transaction that has not begun yet.
 
         Raises:
-            IllegalStateError: The producer has no `transactional_id` or, on entering the block, another
-                transaction is open.
+            IllegalStateError: The producer has no `transactional_id` or, on entering the block, the same
+                thread has a transaction open.
+            ProducerBusyError: On entering the block, the wait for other threads exceeded `max_block_ms`.
+            ClosedError: The producer was closed before the block ended, so nothing was committed.
             ConfigError: The consumer has no group or has auto-commit enabled.
             ProducerFencedError: On entering the block, a newer producer has the same `transactional_id`.
 
@@ -395,9 +400,7 @@ class Producer(SuggestsNames):
         """
         transactions = self._backend.transactions
         if transactions is None:
-            raise IllegalStateError(
-                'this producer has no transactional_id; create one with `cluster.producer(transactional_id="t-1")`'
-            )
+            raise not_transactional_error()
         return transactions.transaction(consumer, self._lifeline)
 
     @property
@@ -425,6 +428,13 @@ class Producer(SuggestsNames):
         """
         forks.notice()
         return list(range(self._backend.partition_count(topic)))
+
+
+def not_transactional_error() -> IllegalStateError:
+    """Return the error for calling `transaction()` on a producer without a `transactional_id`."""
+    return IllegalStateError(
+        'this producer has no transactional_id; create one with `cluster.producer(transactional_id="t-1")`'
+    )
 
 
 def backend_of(producer: Producer) -> ProducerBackend:

@@ -8,29 +8,34 @@ The subclasses are in `backends.local.transaction_manager`, for in-process coord
 Invariants:
  1. A producer has at most one open transaction, and a transactional producer sends nothing outside it.
  2. A transaction whose outcome is unknown is `in_doubt`. The next one begins only after it is resolved.
+ 3. Threads wait in `queue` for the previous transaction to end. A begin, commit or abort also runs
+    `exclusively`, because any thread may end the open transaction or close the producer.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Callable
+from typing import TYPE_CHECKING, cast
 
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
+from streamlog.client.transactions.queue import TransactionQueue, nesting_error
 from streamlog.client.transactions.transaction import FATAL, Ongoing, Transaction
 from streamlog.errors import (
     ClosedError,
     DeliveryError,
     IllegalStateError,
     StreamlogError,
+    StreamlogTimeoutError,
     TransactionAbortableError,
 )
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.errors.wording import plural
+from streamlog.runtime import Runtime, ThreadedRuntime, TurnLock, new_reentrant_lock
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.config import ProducerConfig
-    from streamlog.runtime.clock import Clock
 
 
 class TransactionBackend:
@@ -43,16 +48,22 @@ class TransactionBackend:
     """The fatal error that made this producer unusable, if any."""
     _close_by_ms: int | None = None
 
-    config: ProducerConfig
-    clock: Clock
-    producer: ProducerBackend
-    """The backend that sends the transactions' records."""
-    is_in_loop = False
-    """Whether the producer was created in an event loop.
+    def __init__(self, producer: ProducerBackend, runtime: Runtime, is_in_loop: bool) -> None:
+        """Create the backend. `producer` sends the transactions' records."""
+        self.producer = producer
+        self.config: ProducerConfig = producer.config
+        self.runtime = runtime
+        self.clock = runtime.clock
+        self.is_in_loop = is_in_loop
+        """Whether the producer was created in an event loop.
 
-    Transactions then begin and end in worker threads. A commit updates only the transaction's own consumer,
-    and any others are updated afterwards through `Transaction.tell`.
-    """
+        Transactions then begin and end in worker threads. A commit updates only the transaction's own consumer,
+        and any others are updated afterwards through `Transaction.tell`.
+        """
+        self.queue = self.new_queue()
+        # Not a `turn_lock`, whose holder must not wait for a broker. A simulation's locks are reentrant.
+        is_threaded = isinstance(runtime, ThreadedRuntime)
+        self._transition_lock = new_reentrant_lock() if is_threaded else cast(TurnLock, runtime.lock())
 
     @property
     def is_foreign(self) -> bool:
@@ -66,10 +77,7 @@ class TransactionBackend:
         raise NotImplementedError
 
     def begin(self, ongoing: Ongoing) -> None:
-        """Resolve the previous transaction and open this one.
-
-        Raises IllegalStateError if another transaction is open, or ProducerFencedError.
-        """
+        """Resolve the previous transaction and open this one. Raises ProducerFencedError."""
         raise NotImplementedError
 
     def commit(self, ongoing: Ongoing) -> None:
@@ -100,6 +108,10 @@ class TransactionBackend:
         """
         return Transaction(self, consumer, lifeline)
 
+    def new_queue(self) -> TransactionQueue:
+        """Create a queue for this producer's transactions. The asyncio producer has one for its tasks."""
+        return TransactionQueue(self.config, self.clock)
+
     @property
     def state(self) -> str:
         return "fenced" if self.fatal else "in a transaction" if self.current else "idle"
@@ -119,10 +131,26 @@ class TransactionBackend:
         if self.fatal is not None:
             raise fresh_copy(self.fatal)
         if self.current is not None:
-            raise IllegalStateError(
-                "this producer already has an open transaction; commit or abort it first or, if an "
-                "interrupt prevented it from ending, close the producer and create a new one"
-            )
+            raise nesting_error()
+
+    def exclusively(self, transition: Callable[[], None], ongoing: Ongoing | None = None) -> None:
+        """Run a begin, commit or abort once no other thread is running one. Raises StreamlogTimeoutError."""
+        lock = self._transition_lock
+        # The lock's holder may be this thread, a thread of the parent process, or waiting for this callback.
+        if lock._is_owned() or self.is_foreign or self.producer.callbacks.is_inside:
+            return transition()
+        try:
+            if not (lock.acquire(False) or lock.acquire(timeout=self.end_timeout_ms(ongoing) / 1000)):
+                raise StreamlogTimeoutError(
+                    "timed out waiting for another thread, which is beginning or ending a transaction of the "
+                    f"producer with transactional_id={self.config.transactional_id!r}"
+                )
+            return transition()
+        finally:
+            try:  # make no call before `release`, or an interrupt could leak the lock
+                lock.release()
+            except RuntimeError:
+                pass  # it was not acquired
 
     def abandon(self, ongoing: Ongoing) -> None:
         """Mark a transaction for aborting. It accepts no more records and blocks the next transaction."""
@@ -160,11 +188,19 @@ class TransactionBackend:
             ) from first
 
     def end_all(self, timeout: float | None) -> None:
-        """Abort any open transaction on close. `timeout` limits this and all later waits for an outcome."""
+        """On close, reject the waiting transactions and abort the open one, unless it is being committed.
+
+        `timeout` limits this and all later waits for an outcome.
+        """
         self.close_within(timeout)
+        self.queue.close()
+        self.exclusively(self._end_last)
+
+    def _end_last(self) -> None:
         try:
-            if self.current is not None:
-                self.current.abort()
+            if (current := self.current) is not None:
+                current.is_aborted_by_close = True
+                current.abort()
             elif self.in_doubt is not None:
                 self.decide(self.in_doubt)
         except (ClosedError, *FATAL):

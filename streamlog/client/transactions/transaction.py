@@ -11,20 +11,25 @@ The broker commits the records and the consumer's offsets together. If a record 
 consumer lost its partitions, the commit raises an error and the transaction is aborted. When another producer
 takes over the transactional ID, the old one is fenced and can only be closed.
 
-Invariant: leaving `with producer.transaction()` commits or aborts the transaction. If ending it fails, an
-error is raised, and the next transaction aborts it before beginning.
+Invariants:
+ 1. Leaving `with producer.transaction()` commits or aborts the transaction. If ending it fails, an error is
+    raised, and the next transaction aborts it before beginning.
+ 2. A block that ends without an error was committed, unless the application itself ended the transaction.
 
 Sources: Kafka KafkaProducer, TransactionManager; KIP-98, KIP-447, KIP-890.
 """
 
 from __future__ import annotations
 
+import sys
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.consuming.commits import checked_offsets
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.producing.failures import attach
+from streamlog.client.transactions.queue import Entry, nesting_error
 from streamlog.errors import (
+    ClosedError,
     ConfigError,
     IllegalStateError,
     InvalidProducerIdMappingError,
@@ -54,6 +59,7 @@ class Ongoing:
         "committing",
         "failed_before",
         "has_begun",
+        "is_aborted_by_close",
         "is_committed",
         "offsets",
         "stamp",
@@ -67,6 +73,7 @@ class Ongoing:
         self.abort = abort
         self.commits = commits
         self.has_begun = False
+        self.is_aborted_by_close = False
         self.stamp = (-1, -1)
         """The transaction's producer ID and epoch."""
         self.failed_before = 0
@@ -89,6 +96,13 @@ class Ongoing:
             for consumer, positions in self.committing
         )
 
+    def check_not_aborted_by_close(self) -> None:
+        """Raise ClosedError if `close` has aborted the transaction, so that its block does not end normally."""
+        if self.is_aborted_by_close:
+            raise ClosedError(
+                "the transaction was aborted, because its producer was closed before the commit"
+            )
+
 
 class Transaction:
     """A producer transaction, whose records and consumer offsets are committed atomically.
@@ -96,6 +110,9 @@ class Transaction:
     Create one with `producer.transaction()` and use it in a `with` statement. It is committed when the block
     ends and aborted if the block raises an exception. You can also end it earlier by calling `commit()` or
     `abort()`. A transaction can be used only once.
+
+    A producer runs one transaction at a time. Other threads that enter a block wait, in order of arrival, for
+    up to `max_block_ms`.
 
     Example:
         ```python
@@ -114,6 +131,7 @@ class Transaction:
         self._consumer = consumer
         self._lifeline = lifeline  # keeps the producer from being garbage-collected and closed
         self._ongoing = Ongoing(self.abort, None if consumer is None else engine_of(consumer).commits)
+        self._entry: Entry | None = None
         self._has_ended = False
         self._offsets_error: StreamlogError | None = None
         """The error from a failed `commit_offsets`. The records must not be committed without the offsets."""
@@ -125,45 +143,79 @@ class Transaction:
         return f"<Transaction of {self._backend.config.transactional_id!r}, {state}>"
 
     def __enter__(self) -> Transaction:
-        if self._ongoing.has_begun:
+        backend = self._backend
+        if self._ongoing.has_begun or (self._entry is not None and self._entry in backend.queue):
             raise IllegalStateError(
                 "a transaction can be used only once; call producer.transaction() to create a new one"
             )
-        self._backend.check_may_begin()
+        caller = backend.runtime.caller()
+        if self._would_wait_for_itself(caller):
+            backend.check_may_begin()  # a fatal error takes precedence
+            raise nesting_error()
+        entry = self._entry = Entry(backend.queue, caller, self._ongoing.commits, backend.runtime.waiter())
         try:
-            if self._consumer is not None:
-                engine_of(self._consumer).commits.enter_transaction()
-            self._backend.begin(self._ongoing)
+            self._wait_in_queue(entry)
+            backend.exclusively(self._begin, self._ongoing)
         except BaseException:
-            self._undo_begin()
+            self._undo_begin(entry)
             raise
         return self
 
-    def _undo_begin(self) -> None:
-        """Clean up after a failed or interrupted attempt to begin the transaction.
+    def _would_wait_for_itself(self, caller: int) -> bool:
+        """Return whether this thread has a transaction that could not end while the thread waits.
 
-        The consumer rewinds to its uncommitted records. Otherwise the next transaction would commit their
-        offsets as if they had been processed.
+        A web framework may begin one request's transaction in a pool thread, and then use that thread for
+        another request. That one has a different context, and can wait.
         """
-        if self._ongoing.has_begun:
-            self._abort_with_retry()
-        elif self._consumer is not None and engine_of(self._consumer).commits.undecided is None:
-            engine_of(self._consumer).commits.rewind()
+        queue = self._backend.queue
+        if not queue or not queue.has_caller(caller):
+            return False
+        own = queue.context_entry()
+        return (own is not None and own in queue) or _is_in_event_loop()
+
+    def _wait_in_queue(self, entry: Entry) -> None:
+        self._backend.producer.check_open()  # a forked child must not wait for the parent's threads
+        entry.queue.join(entry)
+        while (wait_ms := entry.queue.wait_ms(entry)) is not None:
+            entry.waiter.wait(wait_ms)
+
+    def _begin(self) -> None:
+        self._backend.queue.check_open()  # `close` may have run since the wait ended
+        if self._consumer is not None:
+            engine_of(self._consumer).commits.enter_transaction()
+        self._backend.begin(self._ongoing)
+
+    def _undo_begin(self, entry: Entry) -> None:
+        """Clean up after a failed or interrupted attempt to begin the transaction."""
+        try:
+            if self.is_open:
+                self._abort_with_retry()
+            elif self._consumer is not None and not entry.queue.is_consumer_in_use(entry):
+                rewind_unprocessed(self._consumer)
+        finally:
+            entry.queue.leave(entry)
 
     def __exit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
-        if self._has_ended or self._backend.is_foreign:  # a forked child leaves it to the parent
-            return
         try:
+            if self._backend.is_foreign:  # a forked child leaves it to the parent
+                return
             if exception is None:
-                return self.commit()
+                return self._end_with(self._commit_unless_ended)
         except BaseException:
-            if not self._has_ended:  # interrupted before the commit started
-                self._abort_with_retry()
+            self._abort_with_retry()  # in case it was interrupted before the commit started
             raise
         try:
             self._abort_with_retry()
         except Exception as error:
             attach(exception, error)  # keep the user's exception as the primary one
+
+    def _commit_unless_ended(self) -> None:
+        if self._ongoing.is_aborted_by_close or not self._has_ended:
+            self._commit()
+
+    def _abort_unless_ended(self) -> None:
+        if not self._has_ended:
+            self._abort()
 
     def _abort_with_retry(self) -> None:
         """Abort, and retry once if the attempt was interrupted before it took effect.
@@ -171,10 +223,9 @@ class Transaction:
         Without the retry, the consumer would not rewind and would skip the transaction's input records.
         """
         try:
-            self.abort()
+            self._end_with(self._abort_unless_ended)
         except BaseException:
-            if not self._has_ended:
-                self.abort()
+            self._end_with(self._abort_unless_ended)
             raise
 
     def commit_offsets(self, consumer: Consumer, offsets: Mapping[TopicPartition, Any] | None = None) -> None:
@@ -233,6 +284,9 @@ class Transaction:
             ProducerFencedError: A newer producer has the same `transactional_id`.
             IllegalStateError: The transaction is not open.
         """
+        self._end_with(self._commit)
+
+    def _commit(self) -> None:
         self._check_open()
         try:
             if self._offsets_error is not None:
@@ -240,6 +294,7 @@ class Transaction:
             if self._consumer is not None and not self._has_chosen_offsets:
                 self.commit_offsets(self._consumer)
             self._backend.commit(self._ongoing)
+            self._ongoing.check_not_aborted_by_close()  # by a signal handler, just before the commit
             self._ongoing.is_committed = True
             self._notify_consumers()
         except BaseException as error:
@@ -262,6 +317,9 @@ class Transaction:
         Raises:
             IllegalStateError: The transaction is not open.
         """
+        self._end_with(self._abort)
+
+    def _abort(self) -> None:
         self._check_open()
         self._backend.abandon(self._ongoing)
         if self._consumer is not None:
@@ -269,6 +327,22 @@ class Transaction:
             engine_of(self._consumer).commits.undecided = self
         self._has_ended = True
         self._settle()
+
+    def _end_with(self, end: Callable[[], None]) -> None:
+        """Call `end` while no other thread ends the transaction, and then let the next one begin."""
+        try:
+            if self._has_finished:
+                end()  # do not wait for the next transaction's begin or commit
+            else:
+                self._backend.exclusively(end, self._ongoing)
+        finally:
+            if self._has_ended and self._entry is not None:
+                self._backend.queue.leave(self._entry)
+
+    @property
+    def _has_finished(self) -> bool:
+        """Whether the call that ended the transaction has returned."""
+        return self._has_ended and self._entry is not None and self._entry not in self._backend.queue
 
     def learn(self) -> None:
         """Resolve the outcome before the consumer continues. For internal use.
@@ -330,12 +404,30 @@ class Transaction:
         return self._ongoing.has_begun and not self._has_ended
 
     def _check_open(self) -> None:
+        if self._has_ended:
+            self._ongoing.check_not_aborted_by_close()
         if not self.is_open:
             raise IllegalStateError(
                 "this transaction has ended"
                 if self._has_ended
                 else "this transaction has not begun; use it in a `with` statement"
             )
+
+
+def rewind_unprocessed(consumer: Consumer) -> None:
+    """Rewind the consumer of a transaction that could not begin.
+
+    Otherwise the next transaction would commit the offsets of its records as if they had been processed.
+    """
+    commits = engine_of(consumer).commits
+    if commits.undecided is None:
+        commits.enter_transaction()  # seeks before this point are not undone
+        commits.rewind()
+
+
+def _is_in_event_loop() -> bool:
+    asyncio = sys.modules.get("asyncio")
+    return asyncio is not None and asyncio._get_running_loop() is not None
 
 
 def check_consumer(consumer: Consumer) -> None:

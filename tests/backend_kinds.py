@@ -1,0 +1,38 @@
+"""Clusters of each kind that a program can write to: an owner, a guest and a `kafka://` connection."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+import streamlog
+from tests.sharing import guest_of
+
+KINDS = ["owner", "guest", "kafka"]
+
+
+@contextmanager
+def cluster_of_kind(kind: str, path: Path, **options: Any) -> Iterator[Any]:
+    """Yield a cluster. The `kafka://` one is connected to a listener in this process."""
+    if kind == "guest":
+        with guest_of(path, sync="off", **options) as guest:
+            yield guest
+        return
+    with streamlog.open(path, sync="off", **options) as owner:
+        if kind == "owner":
+            yield owner
+            return
+        pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
+        with owner.listen() as listener, streamlog.connect(f"kafka://{listener.bootstrap_servers}") as remote:
+            yield remote
+
+
+def committed(cluster: Any, topic: str) -> list[Any]:
+    """Return a topic's committed records, in the order of their partitions and offsets."""
+    with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as consumer:
+        consumer.assign([(topic, number) for number in range(len(cluster.topic(topic)))])
+        return sorted(consumer, key=lambda record: (record.partition, record.offset))
