@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -22,14 +21,14 @@ from streamlog.sql.persistent.workers.chains import Chains
 from streamlog.sql.persistent.workers.migration import migrate
 from streamlog.sql.persistent.workers.query_group import QueryGroup
 from streamlog.sql.persistent.workers.supervisor import Workers
+from streamlog.sql.persistent.workers.worker import QueryWorker
 from streamlog.sql.pull.materialized_tables import MaterializedTables
 from streamlog.sql.statements.assertions import AssertedOffsets
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.sql import syntax
-    from streamlog.sql.persistent.workers.error_policy import ErrorPolicy
-    from streamlog.streams.app import Streams
+    from streamlog.sql.persistent.workers.error_policy import ErrorOptions
 
 
 class Context:
@@ -40,7 +39,7 @@ class Context:
         self.catalogue = Catalogue(cluster)
         self.planner = Planner(cluster, self.catalogue)
         self.statuses = QueryStatuses(self.catalogue.log)
-        self.workers = Workers(cluster, self.catalogue, self.statuses, self._application, self.group)
+        self.workers = Workers(cluster, self.catalogue, self.statuses, self._new_worker, self.group)
         self.chains = Chains(cluster, self.catalogue, self.planner)
         self.catch_up_queries = CatchUp(
             cluster, self.catalogue, self.planner, self.statuses, self.workers, self.chains, self.group
@@ -51,12 +50,10 @@ class Context:
         self.changing = new_lock()
         """The lock that a statement holds while it reads and then modifies the catalogue."""
 
-    def _application(self, entry: CatalogueEntry) -> Streams:
-        """Migrate a persistent query if necessary, and build the application that runs it."""
+    def _new_worker(self, entry: CatalogueEntry, revision: int) -> QueryWorker:
+        """Migrate a persistent query if necessary, and build the worker that runs it."""
         migrate(self.cluster, self.catalogue, self.planner, entry)
-        app = self.planner.application(entry)
-        app.program.kind, app.program.links = "query", partial(self.chains.links, entry.name)
-        return app
+        return QueryWorker(self, entry, revision)
 
     def queries_behind(self, names: Sequence[str] | None) -> list[CatalogueEntry]:
         """Return the unpaused queries that feed the given streams and tables, upstream queries first.
@@ -89,7 +86,7 @@ class Context:
         """Return a query's status, including what this process has not published yet."""
         return self.workers.status_of(entry.name)
 
-    def set_policy(self, text: str, node: syntax.Node, entry: CatalogueEntry, policy: ErrorPolicy) -> None:
+    def set_policy(self, text: str, node: syntax.Node, entry: CatalogueEntry, policy: ErrorOptions) -> None:
         """Set the error policy of an entry that is about to be stored.
 
         Raises:

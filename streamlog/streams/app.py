@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 from streamlog.backends.connecting import connect
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY
+from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError, IllegalStateError
@@ -16,7 +17,6 @@ from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Program
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.error_policy import check_on_error
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.topology import StoreSpec
 from streamlog.streams.steps.source import source
@@ -416,7 +416,8 @@ class Streams(SuggestsNames):
     @property
     def error(self) -> BaseException | None:
         """The error that the running application is retrying, or that ended its last run in the background."""
-        return self.program.retried_error or self.program.failure
+        engine = self.program.engine
+        return (None if engine is None else engine.retries.error) or self.program.failure
 
     def plan(self) -> Plan:
         """Compare the program with what its earlier versions have stored, without changing anything.

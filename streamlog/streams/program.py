@@ -17,12 +17,11 @@ from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.private import open_private
 from streamlog.client.cluster.registry import MEMORY
-from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
+from streamlog.errors import ConfigError, TopologyChangedError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, computed_keys, format_of, uses_registry
-from streamlog.streams.rows.links import NO_LINKS, Links
 from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
     AggregateState,
@@ -38,12 +37,10 @@ from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
-    from collections.abc import Callable, Iterator
+    from collections.abc import Collection, Iterator
 
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.columns import Columns
     from streamlog.streams.hooks import Hooks
-    from streamlog.streams.rows.error_policy import Faults
     from streamlog.streams.rows.schema_formats import SchemaFormat
     from streamlog.streams.rows.windows import Windows
     from streamlog.streams.running.engine import Engine
@@ -86,40 +83,25 @@ class Program:
         input_delay_ms: int,
     ) -> None:
         self.name, self._cluster, self.hooks = name, cluster, hooks
-        self.kind = "application"
-        """The kind of node that represents the program in `Cluster.flow`."""
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
         self._opening = self.runtime.lock()
         self.exactly_once = exactly_once
         self.isolation_level = "read_committed" if exactly_once else "read_uncommitted"
         self.on_error, self.dead_letters = on_error, dead_letters
-        self.faults: Faults | None = None
-        """An error policy that replaces `on_error` and `dead_letters`."""
-        self.on_assigned: Callable[[], None] | None = None
-        """Called after each rebalance, before any record is processed. An exception ends the run."""
-        self.links: Callable[[], Links] = lambda: NO_LINKS
-        """Returns the applications that this one is chained to. It is called before each batch."""
         self.commit_interval_ms, self.commit_records = commit_interval_ms, commit_records
         self.on_disk, self.state_dir = on_disk, state_dir
         self.session_timeout_ms = session_timeout_ms
         self.idle_timeout_ms = idle_timeout_ms
         """None selects the default."""
         self.input_delay_ms = input_delay_ms
-        self.on_retry: Callable[[str | None], None] | None = None
-        """Called with the error that a run keeps retrying, and with None once it has recovered."""
-        self.retried_error: StreamlogError | None = None
-        """The error that the current run is retrying."""
         self.topology = Topology()
         self.settled_streams: dict[Node, Node] = {}
         """The repartition step after each step whose keys have changed, which all later steps share."""
         self.outputs: dict[str, int | None] = {} if dead_letters is None else {dead_letters: None}
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
         self.table_inputs: set[str] = set()
-        """The inputs that are tables although no store keeps them, so that each key's order still matters."""
         self.table_stores: dict[str, str] = {}
-        """For the stores in which a query keeps a table under its stored keys, the table's topic."""
         self.id_headers: dict[str, set[str]] = {}
-        """The headers of each input topic that may hold schema ids; see `self_contained`."""
         self.global_tables: list[GlobalTable] = []
         self.aggregates: dict[str, Aggregates] = {}
         """The aggregates of each store that holds any."""
@@ -150,11 +132,6 @@ class Program:
         return self._cluster
 
     @property
-    def is_query(self) -> bool:
-        """Whether it is a persistent SQL query."""
-        return self.kind == "query"
-
-    @property
     def has_cluster(self) -> bool:
         """Whether `cluster` has been opened."""
         return self._cluster is not None
@@ -164,20 +141,32 @@ class Program:
     def add(self, node: Node) -> Node:
         """Add a step. Raise ConfigError if the application is running."""
         self.check_not_running(repr(node))
-        if isinstance(node, SourceNode) and node.topic and node.format and node.format.id_headers:
-            self.id_headers.setdefault(node.topic, set()).update(node.format.id_headers)
+        if isinstance(node, SourceNode) and node.topic and node.format:
+            self.declare_input(node.topic, id_headers=node.format.id_headers)
         return self.topology.add(node)
 
-    def self_contained(self, parts: list[Columns]) -> list[Columns]:
-        """Move the schema ids in the headers of input records into their keys and values."""
-        if not self.id_headers:
-            return parts
-        from streamlog.schemas.frames import self_contained
+    def declare_input(
+        self,
+        topic: str,
+        *,
+        id_headers: Collection[str] = (),
+        is_table: bool = False,
+        store: str | None = None,
+    ) -> None:
+        """Record facts about an input that its steps do not show.
 
-        return [
-            self_contained(part, names) if (names := self.id_headers.get(part.topic)) else part
-            for part in parts
-        ]
+        Args:
+            topic: The name of the input.
+            id_headers: The headers that may hold the schema ids of its keys and values.
+            is_table: Whether it is a table although no store keeps it, so that each key's order still matters.
+            store: A store that keeps its latest rows under their stored keys.
+        """
+        if id_headers:
+            self.id_headers.setdefault(topic, set()).update(id_headers)
+        if is_table:
+            self.table_inputs.add(topic)
+        if store is not None:
+            self.table_stores[store] = topic
 
     def check_not_running(self, step: str) -> None:
         """Raise ConfigError if it is too late to add a step."""
@@ -267,7 +256,7 @@ class Program:
         other = copy(self)
         other._cluster, other.runtime = cluster, runtime_of(cluster)
         other.state_dir = None if self.state_dir is None else state_dir
-        other.last_engine = other.profile = other.disks = other.retried_error = None
+        other.last_engine = other.profile = other.disks = None
         other.is_started, other.failure = True, None
         try:
             self._set_substitute(other)

@@ -8,8 +8,8 @@ from streamlog.sql.persistent.planner import Planner
 def use_batches_of(records, monkeypatch):
     build = Planner.application
 
-    def application(self, entry):
-        app = build(self, entry)
+    def application(self, entry, hooks=None):
+        app = build(self, entry, hooks)
         app.program.commit_records = records
         return app
 

@@ -527,8 +527,7 @@ class TopicSource:
 
     def stream(self, app: Streams, event_time: EventTime | None) -> AnyStream:
         """Return the topic as a stream of raw records, with the given event time."""
-        if id_headers := self._id_headers():  # the results must not inherit them
-            app.program.id_headers.setdefault(self.name, set()).update(id_headers)
+        app.program.declare_input(self.name, id_headers=self._id_headers())  # results must not inherit them
         if event_time is None:
             return app.stream(self.name)
         stream: Stream[Any, Any] = app.stream(self.name, timestamp=col[event_time.column.lower()])

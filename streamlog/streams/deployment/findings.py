@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from enum import Enum
 from shlex import quote
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from streamlog.errors import TopologyChangedError
+
+if TYPE_CHECKING:
+    from streamlog.streams.program import Program
 
 REBUILD: Final = "rebuild"
 FULL_RESET: Final = "reset"
@@ -115,16 +119,8 @@ class Plan(msgspec.Struct, frozen=True):
         return "\n".join([f"application {self.application!r} {verdict}{':' if lines else ''}", *lines])
 
 
-def refusal(plan: Plan, is_query: bool) -> TopologyChangedError:
-    """Return the error for a plan that cannot run. A persistent query gets advice in terms of SQL."""
-    refused = [finding for finding in plan.findings if not finding.is_safe]
+def refusal(program: Program, findings: Iterable[Finding]) -> TopologyChangedError:
+    """Return the error for the findings that keep a program from running."""
+    refused = tuple(finding for finding in findings if not finding.is_safe)
     store = next((finding.name for finding in refused if REBUILD in finding.remedies), None)
-    if not is_query:
-        return TopologyChangedError(str(Plan(plan.application, tuple(refused))), store=store)
-    message = f"query {plan.application} refuses to run: {'; '.join(finding.problem for finding in refused)}"
-    if any(finding.remedies for finding in refused):
-        message += (
-            ". To compute its result again, DROP its stream or table with DELETE TOPIC, or TERMINATE an INSERT "
-            "query, and then repeat the statement that created it"
-        )
-    return TopologyChangedError(message, store=store)
+    return TopologyChangedError(program.hooks.explain_refusal(Plan(program.name, refused)), store=store)

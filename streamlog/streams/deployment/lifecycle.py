@@ -44,19 +44,17 @@ class Deployment:
         self._has_committed = False
 
     def plan(self) -> Plan:
-        """Return the findings. SQL cannot accept a gap, so a query reports it with its results instead."""
+        """Return the findings."""
         findings = compare(self.parts, self.facts)
-        if self._program.is_query:
-            findings = [
-                replace(found, is_safe=True) if found.kind is Kind.GAP else found for found in findings
-            ]
+        if self._program.hooks.accepts_gaps:
+            findings = [replace(each, is_safe=True) if each.kind is Kind.GAP else each for each in findings]
         return Plan(self._name, tuple(findings))
 
     def check(self) -> None:
         """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing."""
         plan = self.plan()
         if not plan.can_run:
-            raise refusal(plan, self._program.is_query)
+            raise refusal(self._program, plan.findings)
         for finding in plan.findings:
             if finding.kind is Kind.ADDED and self.facts.recorded.manifest is None:
                 message = (
@@ -115,9 +113,7 @@ class Deployment:
         _, manifest, position, swap = read_recorded(self._cluster, self._name)
         if swap is not None or (manifest is not None and not is_same_version(self.parts, manifest)):
             problem = "another version with different stores or repartition topics has been started or reset"
-            raise refusal(
-                Plan(self._name, (Finding(Kind.RUNNING, self._name, problem),)), self._program.is_query
-            )
+            raise refusal(self._program, [Finding(Kind.RUNNING, self._name, problem)])
         if position.is_final:
             write_recorded(self._cluster, self._name, {POSITION: replace(position, is_final=False)})
         return self.has_same_inputs()

@@ -21,9 +21,9 @@ class KeyNumbers:
     """Watches the keys that one step computes in all its tasks, and warns at most once."""
 
     def __init__(self, step: str, program: Program | None) -> None:
-        """SQL passes no `program`. It watches its own expressions, so the steps of a query are not watched."""
+        """SQL passes no `program` when it watches its own expressions."""
         self._step, self._program = step, program
-        self._spellings: NumberSpellings | None = NumberSpellings(types_in)
+        self._spellings = NumberSpellings(types_in) if program is None or program.hooks.checks_keys else None
         self._stored: list[Any] = []
         self._example: Any = None
         """A computed key, whose fields are compared with those of the stored keys in `_unchecked`."""
@@ -45,8 +45,8 @@ class KeyNumbers:
 
     def check(self, keys: Sequence[Any]) -> None:
         """Add the keys of some rows."""
-        spellings, program = self._spellings, self._program
-        if spellings is None or (program is not None and program.is_query):
+        spellings = self._spellings
+        if spellings is None:
             return
         self._check_fields(keys)
         pair = spellings.conflict(keys)
@@ -72,7 +72,7 @@ class KeyNumbers:
                 self._step,
                 *pair,
                 "CAST them to a DECIMAL with a scale"
-                if program is None
+                if self._program is None
                 else "Convert them to one type and scale, for example with float() or Decimal.quantize(), "
                 "and add 0 to remove the sign of -0.0",
             )

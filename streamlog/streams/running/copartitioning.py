@@ -239,9 +239,10 @@ class Copartitioning:
         """Return a decision to repartition the inputs of each group without state in which a topic has grown."""
         topology, proposals = self._program.topology, {}
         names = input_move_names(topology)
+        tables = self._program.table_inputs if self._program.hooks.orders_tables else set()
         for group in all_groups(topology, self._partitions):
             sources = group.sources
-            is_table = self._program.is_query and not self._program.table_inputs.isdisjoint(sources.values())
+            is_table = not tables.isdisjoint(sources.values())
             if group.partitions == 1 or not (is_table or any(map(group.stores.get, sources))):
                 continue
             if not any(self._is_pinned(origin, group) for origin in group.stores) and any(

@@ -103,7 +103,9 @@ class Engine:
         self._until = until
         self._runtime = runtime_of(cluster)
         self.clock = self._runtime.clock
-        self.faults = program.faults or Faults(cluster, program.name, program.on_error, program.dead_letters)
+        self.faults = program.hooks.faults or Faults(
+            cluster, program.name, program.on_error, program.dead_letters
+        )
         self.retries = Retries(program, self.clock)
         self.wall_ms = self.clock.wall_ms
         self.stopping = self.is_running = False
@@ -143,7 +145,7 @@ class Engine:
     def _use(self, plans: list[Subtopology]) -> None:
         """Create the topics that plans need, and record them in the manifest."""
         program, cluster, self.plans = self.program, self.cluster, plans
-        self._timing = timing = Timing(program.topology.nodes, plans, program.links())
+        self._timing = timing = Timing(program.topology.nodes, plans, program.hooks.links())
         for warning in timing.warnings():
             Logger("streamlog.streams").log(WARNING, "application %r %s", program.name, warning)
         self._record_bytes_max = make_topics(program, cluster, plans)
@@ -267,7 +269,7 @@ class Engine:
     @property
     def has_new_links(self) -> bool:
         """Whether the applications that this one is chained to have changed, which makes it reopen."""
-        return self.program.links() != self._timing.links
+        return self.program.hooks.links() != self._timing.links
 
     # -- the end of the input ------------------------------------------------------------------------------------
 
@@ -361,7 +363,10 @@ class Engine:
         wall_ms = self.wall_ms()
         taken = self._scheduler.take(self.tasks, limit, wall_ms, self._idle)
         if self.has_new_links:  # checked last, because `taken` may be from a new writer
-            self._timing, taken = Timing(self.program.topology.nodes, self.plans, self.program.links()), None
+            self._timing, taken = (
+                Timing(self.program.topology.nodes, self.plans, self.program.hooks.links()),
+                None,
+            )
             self.reopen()
         if taken is None:
             self._is_consistent = True
@@ -448,8 +453,7 @@ class Engine:
             added: The committed progress of each partition that was added.
             first_offsets: The committed offsets of the partitions from which records have been polled.
         """
-        if self.program.on_assigned is not None:
-            self.program.on_assigned()
+        self.program.hooks.on_assigned()
         if self._deployment is not None and not self._deployment.on_assigned():
             raise _InputChanged
         self._has_been_assigned = True

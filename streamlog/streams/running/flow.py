@@ -30,9 +30,9 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     ]
     repartitions = [topic for plan in plans for topic in plan.sends.values()]
     changelogs = [topic for store in stores if (topic := program.changelog(store)) is not None]
-    dead_letters = program.dead_letters if program.faults is None else program.faults.dead_letters
+    dead_letters = (program.hooks.faults or program).dead_letters
     component = Component(
-        kind=program.kind,
+        kind=program.hooks.kind,
         name=program.name,
         detail=plural(len(stores), "store") if stores else "stateless",
         group=program.name,
@@ -47,9 +47,9 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
 
 def publish_error(program: Program, error: str | None) -> None:
     """Store why an application refuses to run or keeps retrying. Its next start clears this."""
-    if not program.is_query:  # which has a status of its own
+    if program.hooks.publishes_errors:
         publish(
             program.cluster,
-            Component(kind=program.kind, name=program.name, group=program.name),
+            Component(kind=program.hooks.kind, name=program.name, group=program.name),
             error=error or "",
         )

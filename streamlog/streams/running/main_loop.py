@@ -192,7 +192,7 @@ def step(engine: Engine, timeout: float) -> int:
     """Process one batch. After a transient error, pause; the next call processes the batch again."""
     try:
         count = engine.step(timeout)
-        if engine.program.retried_error is not None and engine.has_recovered:
+        if engine.retries.error is not None and engine.has_recovered:
             engine.retries.on_success()
     except StreamlogError as error:
         if (rejection := rejection_of(error)) is not None:

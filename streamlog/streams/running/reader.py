@@ -158,10 +158,10 @@ class InputReader:
         room = min(records_max, self._ahead.records) - buffered
         until_ms = self._clock.monotonic_ms() + self._program.commit_interval_ms
         # Poll even if the buffers are full, because a rebalance may be what their records are waiting for.
-        found = self._read(0.0 if buffered else timeout, max(room, 1))
+        count = self._read(0.0 if buffered else timeout, max(room, 1))
         # After a few records, another poll would add as much latency as the first one.
-        while found >= FEW_RECORDS and (room := room - found) > 0 and self._clock.monotonic_ms() < until_ms:
-            found = self._read(0.0, room)
+        while count >= FEW_RECORDS and (room := room - count) > 0 and self._clock.monotonic_ms() < until_ms:
+            count = self._read(0.0, room)
 
     def feed(self, ends: Mapping[TopicPartition, int]) -> None:
         """Read the partitions that would hold back a merge, even if the buffers hold a batch already.
@@ -201,23 +201,31 @@ class InputReader:
 
     def _read(self, timeout: float, count_max: int) -> int:
         """Poll once, and return the number of records."""
-        found = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
+        program = self._program
+        polled = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
         if missed := engine_of(self.consumer).gaps.take_count():
-            if self._program.profile is not None:
-                self._program.profile.add_missed(missed)
-            if self._program.faults is not None:
-                self._program.faults.miss(missed)
-        own = [columns_for(self._program.name, columns) for columns in found]
-        self.has_skipped |= bool(missed) or any(map(is_not, own, found))
+            if program.profile is not None:
+                program.profile.add_missed(missed)
+            if program.hooks.faults is not None:
+                program.hooks.faults.miss(missed)
+        own = [columns_for(program.name, columns) for columns in polled]
+        self.has_skipped |= bool(missed) or any(map(is_not, own, polled))
         if HAS_VALUE in self._fields:  # no step uses the headers
             own = [replace(columns, headers=None) for columns in own]
-        found = self._program.self_contained([columns for columns in own if columns])
+        parts = [columns for columns in own if columns]
+        if id_headers := program.id_headers:
+            from streamlog.schemas.frames import self_contained
+
+            parts = [
+                self_contained(part, names) if (names := id_headers.get(part.topic)) else part
+                for part in parts
+            ]
         if self._revoked or self.consumer.assignment != self.buffers.keys():
-            found = self._without_revoked(found)
-            self._reassign(found)
-        for columns in found:
+            parts = self._without_revoked(parts)
+            self._reassign(parts)
+        for columns in parts:
             self._add(TopicPartition(columns.topic, columns.partition), columns)
-        return sum(map(len, found))
+        return sum(map(len, parts))
 
     def _without_revoked(self, polled: Sequence[Columns]) -> list[Columns]:
         """Drop the records of revoked partitions, which may have been fetched before the rebalance."""

@@ -30,7 +30,7 @@ from streamlog.record import TopicPartition
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
 from streamlog.streams.deployment.comparison import known_manifest, retire
-from streamlog.streams.deployment.findings import Kind, Plan, refusal
+from streamlog.streams.deployment.findings import Kind, refusal
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
     GROWN,
@@ -121,7 +121,7 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
     deployment = deployment_of(program, cluster)
     blocking = (Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
     if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
-        raise refusal(Plan(program.name, findings), program.is_query)
+        raise refusal(program, findings)
     deployment.restore_offsets()
     committed, manifest = deployment.facts.committed, known_manifest(deployment.parts, deployment.facts)
     names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, store)

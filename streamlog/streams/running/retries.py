@@ -19,40 +19,39 @@ STALLED_MS: Final = 1_000
 
 
 class Retries:
-    """The retried errors of one run."""
+    """The retried errors of one run. `error` is the one that it is retrying now, if any."""
 
     def __init__(self, program: Program, clock: Clock) -> None:
         self._program, self._clock = program, clock
-        self._log = LimitedLog("streamlog.streams", f"{program.kind} {program.name!r}", clock)
+        self._log = LimitedLog("streamlog.streams", f"{program.hooks.kind} {program.name!r}", clock)
         self._since_ms = 0
         self._is_shown = False
-        program.retried_error = None
+        self.error: StreamlogError | None = None
 
     def on_error(self, error: StreamlogError) -> None:
         """Report an error after which the application restarts from its last commit."""
         text, now_ms = describe_error(error), self._clock.monotonic_ms()
         self._log.warn("retries", "a batch failed and will be processed again: %s", text)
-        if self._program.retried_error is None:
+        if self.error is None:
             self._since_ms = now_ms
-        self._program.retried_error = error.with_traceback(None)
+        self.error = error.with_traceback(None)
         if not self._is_shown and now_ms - self._since_ms >= STALLED_MS:
             self._show(f"retrying: {text}")
 
     def on_success(self) -> None:
         """Note that the application is making progress again."""
-        self._program.retried_error = None
+        self.error = None
         if self._is_shown:
             Logger("streamlog.streams").log(
-                INFO, "%s %r has recovered", self._program.kind, self._program.name
+                INFO, "%s %r has recovered", self._program.hooks.kind, self._program.name
             )
             self._show(None)
 
     def close(self) -> None:
         self._log.flush()
-        self._program.retried_error = None
+        self.error = None
 
     def _show(self, text: str | None) -> None:
         self._is_shown = text is not None
         publish_error(self._program, text)
-        if self._program.on_retry is not None:
-            self._program.on_retry(text)
+        self._program.hooks.on_retry(text)

@@ -238,7 +238,7 @@ def flow_of(
         read = RowDecoder(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
         stream = batches(stream, read, shape.type, is_by_row=True)
     if side.is_table and not keeps:
-        app.program.table_inputs.add(source.name)
+        app.program.declare_input(source.name, is_table=True)
         stream = stream.filter(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )
@@ -250,7 +250,7 @@ def flow_of(
     if side.is_table and keeps:
         of = stream.to_table(store := plain_name(f"rows-of-{side.name.lower()}"))
         if not (converts or rewrites_keys):
-            app.program.table_stores[store] = source.name
+            app.program.declare_input(source.name, store=store)
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
     return RowFlow(of, shape, side.is_table, keys, None if moves else source.partitions)
 

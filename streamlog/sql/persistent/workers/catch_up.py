@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from streamlog.sql.persistent.catalogue.status import QueryStatuses
     from streamlog.sql.persistent.workers.chains import Chains
     from streamlog.sql.persistent.workers.supervisor import Workers
-    from streamlog.sql.persistent.workers.worker import Worker
+    from streamlog.sql.persistent.workers.worker import QueryWorker
     from streamlog.streams.rows.links import Links
 
 STALLED_MS_MAX: Final = 60_000
@@ -69,7 +69,7 @@ class _Confirmed(NamedTuple):
     group: QueryGroup
     ends: list[tuple[str, dict[TopicPartition, int]]]
     chain: _Chain
-    assignment: tuple[Worker, int] | None
+    assignment: tuple[QueryWorker, int] | None
     """The local worker that had all partitions, and the number of its rebalances."""
 
 
@@ -227,7 +227,7 @@ class _Wait:
         self._cluster, self._catalogue = queries.cluster, queries.catalogue
         self._statuses, self._workers = queries.statuses, queries.workers
         self._entry, self._revision, self._group, self._resources = entry, revision, group, resources
-        self.owner: Worker | None = None
+        self.owner: QueryWorker | None = None
         self.has_warned = self._has_restarted = False
         self._waited_ms = self._progress_ms = 0
         self._needs_release = can_hold_results(query_of(entry)) and not self._workers.is_read_only
@@ -269,14 +269,14 @@ class _Wait:
                 return True
         return False
 
-    def _follow(self, worker: Worker) -> bool:
+    def _follow(self, worker: QueryWorker) -> bool:
         """Wait briefly for a worker of this process, and return whether the records are processed."""
         if worker.wait_until_idle() and worker.owns_all:
             self.owner = worker
             return True
         return worker.is_running and self._is_processed()
 
-    def _run_here(self, previous: Worker | None) -> bool:
+    def _run_here(self, previous: QueryWorker | None) -> bool:
         """Start the query in this process, and return whether the records are processed."""
         if previous is not None and previous.failure is not None and not previous.is_inline:
             self._has_restarted = True

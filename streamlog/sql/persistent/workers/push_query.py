@@ -39,6 +39,7 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, Planner, is_flat, sources_of
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.typedefs import Parameters
+from streamlog.streams.hooks import Hooks
 from streamlog.streams.running.main_loop import opened
 from streamlog.streams.running.topics import OUTPUT
 
@@ -263,13 +264,13 @@ def _computed(
         following.consumer(isolation_level="read_committed") as reader,
     ):
         copying = TopicCopier(context.cluster, memory, reader, persistent.topics)
-        app = persistent.application(memory, NAME, target, exactly_once=False)
 
         def count(batch: QueryStatus) -> None:
             skipped, nulls = copying.in_source(batch.skipped), copying.in_source(batch.nulls)
             following.status = following.status.plus(QueryStatus(skipped=skipped, nulls=nulls))
 
-        app.program.faults = faults = QueryFaults(memory, None, persistent.topics, count)
+        faults = QueryFaults(memory, None, persistent.topics, count)
+        app = persistent.application(memory, NAME, target, exactly_once=False, hooks=Hooks(faults))
         parts = copying.parts(needs_all=persistent.needs_order)
         if len(persistent.topics) > 1:  # A join infers the partitioners of its inputs when it starts.
             parts = chain([next(parts)], parts)

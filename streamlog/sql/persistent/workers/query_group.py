@@ -44,7 +44,7 @@ def polling(cluster: Cluster) -> Iterator[int]:
 def is_claimed(name: str, cluster: Cluster) -> bool:
     """Return whether a query has a worker in this process, through any `Cluster` object for its directory."""
     program = claimant(name, cluster)
-    return program is not None and program.on_assigned is not None
+    return program is not None and program.hooks.kind == "query"
 
 
 class QueryGroup:

@@ -1,6 +1,6 @@
 """Keep the persistent queries of this process in line with the catalogue.
 
-CREATE ... AS, RESUME and `run()` start a `Worker`, and this process then keeps that query running until its
+CREATE ... AS, RESUME and `run()` start a `QueryWorker`, and this process then keeps that query running until its
 cluster is closed. A supervisor thread follows the catalogue topic. When any client pauses, resumes, replaces
 or terminates the query, the supervisor stops the worker and starts one for the new revision.
 
@@ -21,7 +21,7 @@ from streamlog.runtime import ERROR, WARNING, Logger, new_lock
 from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling
-from streamlog.sql.persistent.workers.worker import PUBLISH_MS, Worker
+from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
 from streamlog.streams.running.main_loop import Signals, claimant, give_back, name_in_use, try_claim
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ class Workers:
         cluster: Cluster,
         catalogue: Catalogue,
         statuses: QueryStatuses,
-        application: Callable[[CatalogueEntry], Streams],
+        build_worker: Callable[[CatalogueEntry, int], QueryWorker],
         group: Callable[[CatalogueEntry], QueryGroup],
     ) -> None:
         """Create the manager without starting any query.
@@ -115,14 +115,14 @@ class Workers:
             cluster: The cluster that the queries run on.
             catalogue: Its catalogue.
             statuses: The statuses of its queries.
-            application: A function that builds the application for a catalogue entry.
+            build_worker: A function that builds the worker for a revision of a catalogue entry.
             group: A function that returns the consumer group of a catalogue entry.
         """
         self._cluster, self._catalogue, self._statuses = cluster, catalogue, statuses
-        self._application, self._group = application, group
+        self._build_worker, self._group = build_worker, group
         self._is_reader = isinstance(cluster, ReaderCluster)
         self.is_remote = bool(backend_of(cluster).own_name)
-        self._workers: dict[str, Worker] = {}
+        self._workers: dict[str, QueryWorker] = {}
         """The latest worker of each query, by uppercase name. It may have exited."""
         self._kept: dict[str, bool] = {}
         """The queries to keep running, each with whether to run it only while no other process does."""
@@ -141,7 +141,7 @@ class Workers:
         """Whether no query may be started, because the cluster or the current statement is read-only."""
         return self._is_reader or is_read_only.get()
 
-    def get(self, name: str) -> Worker | None:
+    def get(self, name: str) -> QueryWorker | None:
         """Return the latest worker of a query."""
         return self._workers.get(name.upper())
 
@@ -250,7 +250,7 @@ class Workers:
                 give_back(worker.app.program, self._cluster)
                 raise
 
-    def _new_worker(self, key: str) -> Worker | None:
+    def _new_worker(self, key: str) -> QueryWorker | None:
         """Prepare a worker, or return None if the query must not run or already runs in this process."""
         self._stop_superseded(key)
         entry, revision = self._catalogue.versioned(key)
@@ -258,18 +258,17 @@ class Workers:
             return None
         if is_claimed(entry.name, self._cluster) or self._runs_here(key):
             return None
-        app = self._application(entry)
+        worker = self._build_worker(entry, revision)
         if self._catalogue.revision(key) != revision:  # A migration or another client has changed the entry.
             return self._new_worker(key)
-        worker = Worker(app, entry, revision, self._catalogue, self._statuses)
-        other = try_claim(app.program, self._cluster)
-        if other is app.program:
+        other = try_claim(worker.app.program, self._cluster)
+        if other.hooks is worker:
             return worker
-        if other.on_assigned is None:
+        if not isinstance(other.hooks, QueryWorker):
             raise name_in_use(other)
         return None  # Another `Cluster` object for the same directory was faster.
 
-    def run_inline(self, name: str, is_processed: Callable[[], bool]) -> Worker | None:
+    def run_inline(self, name: str, is_processed: Callable[[], bool]) -> QueryWorker | None:
         """Process a query's existing records in this thread, and return the worker unless none could start."""
         with self._lock:
             worker = self._new_worker(name.upper())

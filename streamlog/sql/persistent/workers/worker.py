@@ -19,16 +19,19 @@ from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogError
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
-from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus, QueryStatuses
+from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.query_group import polling
+from streamlog.streams.hooks import Hooks
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.main_loop import give_back, opened, release_results, step, topics_read, wake
 
 if TYPE_CHECKING:
     from streamlog.runtime import Task, Waiter
-    from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry
-    from streamlog.streams.app import Streams
+    from streamlog.sql.context import Context
+    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+    from streamlog.streams.deployment.findings import Plan
+    from streamlog.streams.rows.links import Links
     from streamlog.streams.running.engine import Engine
 
 SLEEP_SECONDS: Final = 60.0
@@ -47,8 +50,8 @@ class _Superseded(Exception):
     """The query has been paused, replaced or terminated."""
 
 
-class Worker:
-    """One run of a query in this process.
+class QueryWorker(Hooks):
+    """One run of a query in this process, and the hooks of its application.
 
     Attributes:
         revision: The revision of the catalogue entry that the application was built from.
@@ -60,17 +63,17 @@ class Worker:
         owns_all: Whether the worker had all partitions of the query when it was last idle.
     """
 
-    def __init__(
-        self,
-        app: Streams,
-        entry: CatalogueEntry,
-        revision: int,
-        catalogue: Catalogue,
-        statuses: QueryStatuses,
-    ) -> None:
-        self.app, self.name, self.revision = app, entry.name, revision
-        self._cluster, self._catalogue, self._statuses = app.cluster, catalogue, statuses
-        self._runtime = runtime_of(app.cluster)
+    kind = "query"
+    checks_keys = False  # SQL has compared the types, and watches its own expressions.
+    accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
+    publishes_errors = False  # A query has a status of its own.
+    orders_tables = True
+
+    def __init__(self, context: Context, entry: CatalogueEntry, revision: int) -> None:
+        self.name, self.revision = entry.name, revision
+        self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
+        self._chains, self._runtime = context.chains, runtime_of(context.cluster)
+        self.app = app = context.planner.application(entry, hooks=self)
         self.failure: BaseException | None = None
         self.has_exited = self.is_inline = self.is_complete = self.owns_all = self._is_stopping = False
         self.assignments = 0
@@ -79,13 +82,12 @@ class Worker:
         self._cancellation = Cancellation()
         self._asking: dict[Waiter, None] = {}
         """The callers that wait until the worker is idle."""
-        self._released = self._requested = statuses.get(entry.name).requested
+        self._released = self._requested = self._statuses.get(entry.name).requested
         self._unpublished = HEALTHY
         self._published_ms = self._runtime.clock.monotonic_ms()
         self._publishing = new_lock()
-        self._faults = QueryFaults(app.cluster, entry, sorted(topics_read(app.program)), self._count)
-        app.program.faults, app.program.on_assigned = self._faults, self._on_assigned
-        app.program.on_retry = self._on_retry
+        inputs = sorted(topics_read(app.program))
+        self.faults: QueryFaults = QueryFaults(app.cluster, entry, inputs, self._count)
 
     @property
     def is_running(self) -> bool:
@@ -98,6 +100,31 @@ class Worker:
             return self.owns_all and (self.is_running or self.is_complete)
         engine = self.app.program.engine
         return engine is not None and engine.owns_all_partitions
+
+    def links(self) -> Links:
+        return self._chains.links(self.name)
+
+    def on_assigned(self) -> None:
+        self._check_revision()
+        if self.app.error is None:
+            self._set_error(None)
+        self.owns_all = False
+        self.assignments += 1
+
+    def on_retry(self, error: str | None) -> None:
+        with suppress(StreamlogError):  # The cluster itself may be what fails.
+            self._set_error(error and error[:ERROR_CHARS_MAX])
+
+    def explain_refusal(self, plan: Plan) -> str:
+        message = (
+            f"query {self.name} refuses to run: {'; '.join(finding.problem for finding in plan.findings)}"
+        )
+        if any(finding.remedies for finding in plan.findings):
+            message += (
+                ". To compute its result again, DROP its stream or table with DELETE TOPIC, or TERMINATE an INSERT "
+                "query, and then repeat the statement that created it"
+            )
+        return message
 
     # -- running ---------------------------------------------------------------------------------------------
 
@@ -127,7 +154,7 @@ class Worker:
     def _run(self, loop: Callable[[Engine], None]) -> None:
         self._thread = self._runtime.caller()
         try:
-            with collecting(self._faults.nulls), opened(self.app.program) as engine:
+            with collecting(self.faults.nulls), opened(self.app.program) as engine:
                 engine.is_running = True
                 loop(engine)
                 engine.commit_positions()
@@ -186,26 +213,15 @@ class Worker:
         try:
             return step(engine, timeout)
         except RecordTooLargeError:
-            if self._faults.bytes_max:
+            if self.faults.bytes_max:
                 raise
         program = self.app.program
         repartitioned = [repartition_topic(self.name, name) for name in program.topology.move_names]
-        self._faults.bytes_max = {
+        self.faults.bytes_max = {
             topic: int(readable_config(self._cluster, topic).get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT))
             for topic in {*program.outputs, *repartitioned}.intersection(self._cluster.topics)
         }
         return 1
-
-    def _on_assigned(self) -> None:
-        self._check_revision()
-        if self.app.program.retried_error is None:
-            self._set_error(None)
-        self.owns_all = False
-        self.assignments += 1
-
-    def _on_retry(self, error: str | None) -> None:
-        with suppress(StreamlogError):  # The cluster itself may be what fails.
-            self._set_error(error and error[:ERROR_CHARS_MAX])
 
     def _check_revision(self) -> None:
         if self._catalogue.revision(self.name) != self.revision:

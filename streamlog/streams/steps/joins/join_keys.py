@@ -210,21 +210,19 @@ def guard_merge(node: Node, program: Program, formats: list[Format], result: For
                     check_pair(pair, check, inputs)
             return merge(*inputs)
 
-        return operate if checks and result.is_compared and not program.is_query else merge
+        return operate if checks and result.is_compared and program.hooks.checks_keys else merge
 
     node.open = open
 
 
 def guard(node: Node, program: Program, formats: list[Format], has_windows: bool) -> None:
     """Add a `SpellingCheck` to the node of a join, whose parents are the two sides."""
-    if has_windows:
+    if has_windows or not program.hooks.checks_keys:
         return
     open_join = node.open
 
     def open(task: Task) -> Operate:
         join, check = open_join(task), SpellingCheck(node, formats)
-        if program.is_query:  # SQL has compared the types. This is known only after the program is built.
-            return join
         stores = [parent.store if parent.is_table else None for parent in node.parents]
 
         def operate(*inputs: RowBatch | None) -> Any:

@@ -94,7 +94,7 @@ class Driven:
 
     def engine(self, name):
         if name not in self.engines:
-            program = self._context._application(self._context.catalogue.find(name)).program
+            program = self._context._new_worker(*self._context.catalogue.versioned(name.upper())).app.program
             engine = self.engines[name] = self._stack.enter_context(opened(program))
             engine.wall_ms = lambda: self.wall_ms
             until(lambda: engine._reader.gather(0.01, 1) or engine.tasks)

@@ -155,13 +155,13 @@ def test_two_handles_can_start_a_query_at_the_same_time(local, monkeypatch):
     local.owner.sql(f"CREATE {COUNT}")
     local.owner.sql.close()
     workers = local.service.sql._context.workers
-    application = workers._application
+    build_worker = workers._build_worker
 
-    def overtaken(entry):
+    def overtaken(entry, revision):
         local.other.sql._context.workers.start([entry])
-        return application(entry)
+        return build_worker(entry, revision)
 
-    monkeypatch.setattr(workers, "_application", overtaken)
+    monkeypatch.setattr(workers, "_build_worker", overtaken)
     click(local.owner, "/")
     assert rows(local.service, "SELECT * FROM per_page") == [("/", 1)]
 
@@ -177,7 +177,7 @@ def test_final_results_are_released_for_other_clients(local):
 
 def test_every_select_warns_while_the_release_is_unconfirmed(local, monkeypatch):
     monkeypatch.setattr(catch_up, "RELEASE_MS_MAX", 0)
-    monkeypatch.setattr(worker.Worker, "check_requests", lambda self: None)
+    monkeypatch.setattr(worker.QueryWorker, "check_requests", lambda self: None)
     local.service.sql("""
         CREATE TABLE closed AS SELECT id, COUNT(*) FROM clicks WINDOW TUMBLING (SIZE 1 SECOND) GROUP BY id EMIT FINAL;
         INSERT INTO clicks (id, rowtime) VALUES ('ann', 100);

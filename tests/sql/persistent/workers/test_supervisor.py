@@ -130,15 +130,15 @@ def test_ctrl_c_interrupts_the_select_that_runs_a_query(tmp_path):
         cluster.sql.run(stop_at_end=True)
     with streamlog.open(tmp_path) as cluster:
         cluster.sql("INSERT INTO clicks VALUES ('/')")
-        application, asked = cluster.sql._context.workers._application, []
+        build_worker, asked = cluster.sql._context.workers._build_worker, []
 
-        def interrupted(entry):
-            app = application(entry)
+        def interrupted(entry, revision):
+            worker = build_worker(entry, revision)
             if not asked:
-                asked.append(app.stream("clicks").peek(lambda _: signal.raise_signal(signal.SIGINT)))
-            return app
+                asked.append(worker.app.stream("clicks").peek(lambda _: signal.raise_signal(signal.SIGINT)))
+            return worker
 
-        cluster.sql._context.workers._application = interrupted
+        cluster.sql._context.workers._build_worker = interrupted
         with pytest.raises(KeyboardInterrupt):
             cluster.sql("SELECT * FROM checked")
         assert [row.page for row in cluster.sql("SELECT page FROM checked")] == ["/"], "the next SELECT works"
@@ -204,10 +204,10 @@ def test_run_flag_keeps_queries_running_until_a_signal(tmp_path: Path, sign) -> 
 SIGNALED_AT_START = """
 import signal, sys
 from streamlog.cli import main
-from streamlog.sql.persistent.workers.worker import Worker
+from streamlog.sql.persistent.workers.worker import QueryWorker
 
-start = Worker.start
-Worker.start = lambda *arguments: (signal.raise_signal(signal.SIGTERM), start(*arguments))
+start = QueryWorker.start
+QueryWorker.start = lambda *arguments: (signal.raise_signal(signal.SIGTERM), start(*arguments))
 sys.exit(main(["sql", "--dir", sys.argv[1], "SHOW QUERIES", "--run"]))
 """
 
