@@ -29,13 +29,13 @@ def setup_counts_of(program: Program) -> SetupCounts:
 
     Its report cannot be used, because that is updated only after the commit has become visible.
     """
-    assert program.profile is not None
+    assert program.run.profile is not None
     records = 0
     for topic in map(program.cluster.topic, set(topics_read(program))):
         with committed_reader(topic) as reader:
             reader.assign([partition.topic_partition for partition in topic])
             records += sum(1 for _ in reader)
-    return SetupCounts(records, program.profile.faults(with_uncommitted=True))
+    return SetupCounts(records, program.run.profile.faults(with_uncommitted=True))
 
 
 def omission_notes(report: Report, setup: SetupCounts) -> Iterator[str]:

@@ -11,6 +11,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
@@ -22,7 +24,7 @@ from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.rows.step_names import lambda_name
-from streamlog.streams.running.main_loop import already_running, topics_read
+from streamlog.streams.running.main_loop import ThreadedRun, already_running, topics_read
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
 if TYPE_CHECKING:
@@ -116,7 +118,7 @@ class Applications(Pipeline):
             )
         super().__init__(", ".join(program.name for program in programs), topic, None)
         for program in programs:
-            if program.engine is not None:
+            if program.run.engine is not None:
                 raise already_running(program)
             if program.schema_formats:
                 self.schema_clusters.append(program.cluster)
@@ -129,10 +131,12 @@ class Applications(Pipeline):
                 )
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        self._programs = [
-            stack.enter_context(program.substituted(cluster, str(directory / "state")))
-            for program in self._originals
-        ]
+        self._programs: list[Program] = []
+        for program in self._originals:
+            state_dir = None if program.options.state_dir is None else str(directory / "state")
+            # A backlog needs read_committed; see `Driver`.
+            options = replace(program.options, state_dir=state_dir, isolation_level="read_committed")
+            self._programs.append(stack.enter_context(program.substituted(cluster, options)))
         counts = {name: count for program in self._programs for name, count in program.outputs.items()}
         for name in (name for program in self._programs for name in input_topics(program)):
             if name not in cluster.topics:
@@ -141,12 +145,11 @@ class Applications(Pipeline):
                     self.notes.append(f"the input topic {name!r} was empty; use setup to fill it")
         self._threads = []
         for program in self._programs:
-            program.isolation_level = "read_committed"  # for a backlog; see `Driver`
-            run, name = program.threaded_run(False), f"application {program.name!r}"
+            run, name = ThreadedRun(program, False), f"application {program.name!r}"
             self._threads.append(stack.enter_context(Background(name, run.run, run.stop, timeout)))
 
     def awaited(self) -> str | None:
-        engines = [program.engine for program in self._programs]
+        engines = [program.run.engine for program in self._programs]
         is_ready = all(engine and engine.owns_all_partitions for engine in engines)
         return None if is_ready else "it has not restored its stores"
 
@@ -154,7 +157,7 @@ class Applications(Pipeline):
         return {stage for program in self._programs for stage in _stages_of(program)}
 
     def reports(self) -> list[Report]:
-        return [program.profile.report() for program in self._programs if program.profile]
+        return [program.run.profile.report() for program in self._programs if program.run.profile]
 
     def setup_counts(self) -> list[SetupCounts]:
         return list(map(setup_counts_of, self._programs))
@@ -163,7 +166,7 @@ class Applications(Pipeline):
 def _stages_of(program: Program) -> Iterator[Stage]:
     outputs = {repr(topic): topic for topic in program.outputs}
     all_sinks = {node.detail for node in program.topology.nodes if node.kind == "to"}
-    for plan in program.last_engine.plans if program.last_engine else ():
+    for plan in program.run.last_engine.plans if program.run.last_engine else ():
         # Any stage may write the outputs that have no step: dead letters and late records.
         sinks = {node.detail for node in plan.nodes if node.kind == "to"} | (outputs.keys() - all_sinks)
         is_computed = not sinks <= outputs.keys()

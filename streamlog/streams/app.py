@@ -15,7 +15,7 @@ from streamlog.config.durations import duration_ms
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
-from streamlog.streams.program import Program
+from streamlog.streams.program import Options, Program
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
 from streamlog.streams.rows.topology import StoreSpec
@@ -127,13 +127,10 @@ class Streams(SuggestsNames):
                 allowed="letters, digits, '.', '_', '-'",
             )
         _check_store(store)
-        idle_timeout_ms = None if idle_timeout is None else duration_ms(idle_timeout, "idle_timeout")
         self.name = name
-        self.program = Program(
-            name,
-            _opened(cluster),
-            self._hooks,
+        options = Options(
             exactly_once=exactly_once,
+            isolation_level="read_committed" if exactly_once else "read_uncommitted",
             on_error=on_error,
             dead_letters=dead_letters,
             commit_interval_ms=commit_interval_ms,
@@ -141,12 +138,13 @@ class Streams(SuggestsNames):
             on_disk=store == "disk",
             state_dir=state_dir,
             session_timeout_ms=session_timeout_ms,
-            idle_timeout_ms=idle_timeout_ms,
+            idle_timeout_ms=None if idle_timeout is None else duration_ms(idle_timeout, "idle_timeout"),
             input_delay_ms=0 if input_delay is None else duration_ms(input_delay, "input_delay"),
         )
+        self.program = Program(name, _opened(cluster), options, self._hooks)
         """The application's definition, for internal use."""
         # After `create_task(cluster.run(app))`, a store can be read before that task has started.
-        self.program.is_started = hasattr(cluster, "_blocking")
+        self.program.run.is_started = hasattr(cluster, "_blocking")
         self._sources: dict[tuple[str, str, str], Stream[Any, Any]] = {}
         self._views: dict[str, StoreView] = {}
         self._blocks: list[ContextRun] = []
@@ -402,22 +400,22 @@ class Streams(SuggestsNames):
         Raises:
             IllegalStateError: The application has not been started.
         """
-        if self.program.profile is None:
+        if self.program.run.profile is None:
             raise IllegalStateError(
                 f"application {self.name!r} has no report because it has not been started; call app.run(), "
                 "or use `with app:`"
             )
-        return self.program.profile.report()
+        return self.program.run.profile.report()
 
     def stop(self) -> None:
         """Make the application stop after it has committed its current batch. Any thread may call this."""
-        self.program.stop()
+        self.program.run.stop()
 
     @property
     def error(self) -> BaseException | None:
         """The error that the running application is retrying, or that ended its last run in the background."""
-        engine = self.program.engine
-        return (None if engine is None else engine.retries.error) or self.program.failure
+        engine = self.program.run.engine
+        return (None if engine is None else engine.retries.error) or self.program.run.failure
 
     def plan(self) -> Plan:
         """Compare the program with what its earlier versions have stored, without changing anything.
@@ -434,7 +432,7 @@ class Streams(SuggestsNames):
         """
         from streamlog.streams.running.planning import deployment_of
 
-        engine = self.program.engine
+        engine = self.program.run.engine
         return deployment_of(
             self.program, self.program.cluster, None if engine is None else engine.plans
         ).plan()

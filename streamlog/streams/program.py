@@ -1,23 +1,25 @@
-"""`Program`: the definition of an application, and its engine while it runs.
+"""`Program`: the definition of an application.
 
     Streams, Stream, Table --add steps--> Program --is run by--> Engine
 
-`Streams` is the public interface. The rest of the package works with the program.
+`Streams` is the public interface. The rest of the package works with the program. What SQL changes about it is
+in `hooks`, and what changes when it runs is in `running.run_state`.
 """
 
 from __future__ import annotations
 
-import os
 from contextlib import contextmanager
 from copy import copy
 from typing import TYPE_CHECKING
+
+from msgspec import Struct
 
 from streamlog.backends.connecting import connect
 from streamlog.client import serde
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.private import open_private
 from streamlog.client.cluster.registry import MEMORY
-from streamlog.errors import ConfigError, TopologyChangedError
+from streamlog.errors import ConfigError
 from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
@@ -32,6 +34,7 @@ from streamlog.streams.rows.typedefs import (
     StreamOrTable,
     Value,
 )
+from streamlog.streams.running.run_state import RunState
 from streamlog.streams.stream import Stream
 from streamlog.streams.table import Table
 
@@ -43,61 +46,45 @@ if TYPE_CHECKING:
     from streamlog.streams.hooks import Hooks
     from streamlog.streams.rows.schema_formats import SchemaFormat
     from streamlog.streams.rows.windows import Windows
-    from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.main_loop import ThreadedRun
-    from streamlog.streams.running.profiler import Profile
     from streamlog.streams.steps.aggregates import Aggregates
     from streamlog.streams.steps.joins.global_table import GlobalTable
-    from streamlog.streams.tasks.disk import Disks
+
+
+class Options(Struct, frozen=True, kw_only=True):
+    """The validated options of an application. See `Streams` for their meanings."""
+
+    exactly_once: bool
+    isolation_level: str
+    on_error: OnError
+    dead_letters: str | None
+    commit_interval_ms: int
+    commit_records: int
+    on_disk: bool
+    state_dir: str | None
+    session_timeout_ms: int
+    idle_timeout_ms: int | None
+    input_delay_ms: int
 
 
 class Program:
-    """The steps and options of an application. See `Streams` for the options.
+    """The steps and options of an application.
 
     If `cluster` is None, a private in-memory cluster is opened on first use. A process can have only a
     limited number of clusters open, and an application that `TopologyDriver` runs never needs its own.
     """
 
-    process_id = 0
-    """The process that created `engine`."""
-    substitute: Program | None = None
-    """The copy that is running in this program's place; see `substituted`."""
-    schema_formats: tuple[SchemaFormat, ...] = ()
-    """The formats of its steps that use the schema registry."""
-
-    def __init__(
-        self,
-        name: str,
-        cluster: Cluster | None,
-        hooks: Hooks,
-        *,
-        exactly_once: bool,
-        on_error: OnError,
-        dead_letters: str | None,
-        commit_interval_ms: int,
-        commit_records: int,
-        on_disk: bool,
-        state_dir: str | None,
-        session_timeout_ms: int,
-        idle_timeout_ms: int | None,
-        input_delay_ms: int,
-    ) -> None:
-        self.name, self._cluster, self.hooks = name, cluster, hooks
+    def __init__(self, name: str, cluster: Cluster | None, options: Options, hooks: Hooks) -> None:
+        self.name, self._cluster, self.options, self.hooks = name, cluster, options, hooks
+        self.run = RunState()
         self.runtime: Runtime = ThreadedRuntime() if cluster is None else runtime_of(cluster)
         self._opening = self.runtime.lock()
-        self.exactly_once = exactly_once
-        self.isolation_level = "read_committed" if exactly_once else "read_uncommitted"
-        self.on_error, self.dead_letters = on_error, dead_letters
-        self.commit_interval_ms, self.commit_records = commit_interval_ms, commit_records
-        self.on_disk, self.state_dir = on_disk, state_dir
-        self.session_timeout_ms = session_timeout_ms
-        self.idle_timeout_ms = idle_timeout_ms
-        """None selects the default."""
-        self.input_delay_ms = input_delay_ms
         self.topology = Topology()
         self.settled_streams: dict[Node, Node] = {}
         """The repartition step after each step whose keys have changed, which all later steps share."""
-        self.outputs: dict[str, int | None] = {} if dead_letters is None else {dead_letters: None}
+        self.outputs: dict[str, int | None] = (
+            {} if options.dead_letters is None else {options.dead_letters: None}
+        )
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
         self.table_inputs: set[str] = set()
         self.table_stores: dict[str, str] = {}
@@ -107,19 +94,8 @@ class Program:
         """The aggregates of each store that holds any."""
         self.results: dict[str, ComputeColumn] = {}
         """The function that converts a store's states to results, if the two differ."""
-        self.engine: Engine | None = None
-        self.last_engine: Engine | None = None
-        """The engine of the current or most recent run. Its stores remain readable after the run."""
-        self.log_ids: dict[str, str] = {}
-        """The ID of each topic from which `last_engine` restores a store."""
-        self.profile: Profile | None = None
-        """The measurements of the current or most recent run."""
-        self.disks: Disks | None = None
-        """The files of `last_engine`'s stores."""
-        self.is_started = False
-        """Whether a run has begun or may be about to. A store that has no changelog yet is empty then."""
-        self.failure: BaseException | None = None
-        """The exception that ended the most recent run, if that ran in the background."""
+        self.schema_formats: list[SchemaFormat] = []
+        """The formats of its steps that use the schema registry."""
         self._nonce = f"{self.runtime.random.getrandbits(128):032x}"
 
     @property
@@ -170,7 +146,7 @@ class Program:
 
     def check_not_running(self, step: str) -> None:
         """Raise ConfigError if it is too late to add a step."""
-        if self.engine is not None:
+        if self.run.engine is not None:
             raise ConfigError(
                 f"cannot add {step}: application {self.name!r} is already running; define all steps "
                 "before run()",
@@ -211,9 +187,9 @@ class Program:
 
             codec = given if isinstance(given, serde.SchemaSerde) else serde.SCHEMA
             format = SchemaFormat(
-                codec, option == "key", self.name, lambda: (self.substitute or self).cluster, topic
+                codec, option == "key", self.name, lambda: (self.run.substitute or self).cluster, topic
             )
-            self.schema_formats += (format,)
+            self.schema_formats.append(format)
             return format
         return format_of(given, option, self._nonce)
 
@@ -247,7 +223,7 @@ class Program:
     # -- running ---------------------------------------------------------------------------------------------
 
     @contextmanager
-    def substituted(self, cluster: Cluster, state_dir: str) -> Iterator[Program]:
+    def substituted(self, cluster: Cluster, options: Options) -> Iterator[Program]:
         """Yield a program that runs the same steps on another cluster, without using this one's state.
 
         The two share their topology, so only one may run at a time. Steps may hold views of this program's
@@ -255,9 +231,7 @@ class Program:
         """
         other = copy(self)
         other._cluster, other.runtime = cluster, runtime_of(cluster)
-        other.state_dir = None if self.state_dir is None else state_dir
-        other.last_engine = other.profile = other.disks = None
-        other.is_started, other.failure = True, None
+        other.options, other.run = options, RunState(is_started=True)
         try:
             self._set_substitute(other)
             yield other
@@ -265,77 +239,15 @@ class Program:
             self._set_substitute(None)
 
     def _set_substitute(self, other: Program | None) -> None:
-        self.substitute = other
+        self.run.substitute = other
         for format in self.schema_formats:
             format.reset()
 
-    def open_engine(self) -> Engine:
-        """Return the engine, first creating it on the application's own cluster if there is none."""
-        from streamlog.streams.running.flow import publish_error, publish_flow
-
-        if self.engine is not None:
-            return self.engine
-        try:
-            engine = self.create_engine(self.cluster)
-        except TopologyChangedError as error:
-            publish_error(self, str(error))
-            raise
-        try:
-            publish_flow(self, engine.plans)
-        except BaseException:
-            self.close_engine()
-            raise
-        return engine
-
-    def create_engine(self, cluster: Cluster) -> Engine:
-        """Create an engine on the given cluster, and make it the application's engine."""
-        from streamlog.streams.running.engine import Engine
-        from streamlog.streams.running.main_loop import claim, give_back
-
-        claim(self, cluster)
-        self.last_engine = None  # a new engine deletes the files of the previous one's stores
-        try:
-            self.process_id = os.getpid()
-            engine = self.engine = Engine(self, cluster)
-        except BaseException:
-            give_back(self, cluster)
-            raise
-        try:
-            topics = {self.log_topic(spec) for spec, _ in self.topology.stores.values()}
-            self.log_ids = {topic: cluster.topic(topic).topic_id for topic in topics}
-        except BaseException:
-            self.close_engine()
-            raise
-        self.last_engine, self.is_started, self.failure = engine, True, None
-        return engine
-
-    def close_engine(self) -> None:
-        """Close the engine, if there is one. Its stores remain readable."""
-        engine, self.engine = self.engine, None
-        if engine is not None:
-            from streamlog.streams.running.main_loop import give_back
-
-            try:
-                engine.close()
-            finally:
-                give_back(self, engine.cluster)
-
-    def threaded_run(self, stop_at_end: bool) -> ThreadedRun:
-        """Prepare a run for a thread that the caller provides. The caller must report any failure."""
-        from streamlog.streams.running.main_loop import ThreadedRun
-
-        return ThreadedRun(self, stop_at_end)
-
     def background_run(self, stop_at_end: bool, loop: AbstractEventLoop) -> ThreadedRun:
-        """Like `threaded_run`, for a run that reports its own failure and runs async steps on `loop`."""
+        """Prepare a run for `streamlog.aio`, which cannot import this package. Async steps run on `loop`."""
         from streamlog.streams.running.background import BackgroundRun
 
         return BackgroundRun(self, stop_at_end, loop)
-
-    def stop(self) -> None:
-        """Stop the run after it has committed its current batch. Any thread may call this."""
-        if (engine := self.engine) is not None:
-            engine.stop()
 
 
 def _unchanged(states: list[AggregateState]) -> list[Value]:

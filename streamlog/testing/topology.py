@@ -7,6 +7,7 @@ from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.serde import resolve_serializer
@@ -14,6 +15,7 @@ from streamlog.config.durations import duration_ms
 from streamlog.errors import SerializationError
 from streamlog.record import Record, TopicPartition
 from streamlog.streams.rows.formats import ComputedKeys, Format, uses_registry
+from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.streams.running.topics import input_formats, input_key_formats
 from streamlog.streams.tasks.store import WINDOW_MARK
 from streamlog.values.keys import written_key
@@ -72,11 +74,11 @@ class TopologyDriver:
                     topic, partitions=counts.get(topic, 1), config={"retention.ms": -1}
                 )
             self._producer = self._cluster.producer()
-            cleanup.callback(setattr, app.program, "commit_records", app.program.commit_records)
+            cleanup.callback(setattr, app.program, "options", app.program.options)
             if commit_records is not None:
-                app.program.commit_records = commit_records
-            self._engine = app.program.create_engine(self._cluster)
-            cleanup.callback(app.program.close_engine)
+                app.program.options = replace(app.program.options, commit_records=commit_records)
+            self._engine = create_engine(app.program, self._cluster)
+            cleanup.callback(close_engine, app.program)
             self._engine.wall_ms = lambda: self._now_ms
             self._engine.batch_size = None  # time stands still, so no step is slow
             self._engine.expect_no_more_input()

@@ -45,7 +45,7 @@ async def test_application_cancelled_before_startup_does_not_run():
         running.cancel()
         with pytest.raises(asyncio.CancelledError):
             await running
-        assert app.program.engine is None
+        assert app.program.run.engine is None
 
 
 @in_loop
@@ -75,7 +75,7 @@ async def test_async_with_runs_async_steps_in_the_loop_where_they_can_read_store
                 assert app.store("counts").get("2", 0) == count
                 await producer.send("in", b"5")
                 assert await seen.get() == (asyncio.get_running_loop(), count)
-            assert app.program.engine is None
+            assert app.program.run.engine is None
 
 
 @in_loop
@@ -85,7 +85,7 @@ async def test_async_with_raises_the_failure_when_the_block_is_left():
         await producer.send("in", b"0")
         with pytest.raises(StreamProcessingError, match="ZeroDivisionError"):
             async with counting(cluster) as app:
-                while app.program.failure is None:
+                while app.program.run.failure is None:
                     await asyncio.sleep(0.001)
                 with pytest.raises(IllegalStateError, match="has failed"):
                     len(app.store("counts"))
@@ -106,4 +106,4 @@ async def test_cancellation_while_entering_stops_the_application():
         serving.cancel()
         with pytest.raises(asyncio.CancelledError):
             await serving
-        assert app.program.engine is None
+        assert app.program.run.engine is None

@@ -10,6 +10,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import StreamlogError
+from streamlog.streams.running.run_state import open_engine
 from streamlog.testing import Simulation
 from streamlog.testing.fuzz.faults import Adversary
 from tests.streams.three_programs import expected, fill, found, make_topics, program
@@ -20,7 +21,7 @@ FAULTS = 12
 
 def work_slowly(app, simulation, counts):
     """Slow down the application, so that faults occur while it is processing."""
-    engine = app.program.open_engine()
+    engine = open_engine(app.program)
     step = engine.step
 
     def slow_step(timeout):

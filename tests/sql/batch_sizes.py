@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from streamlog.sql.persistent.planner import Planner
 
 
@@ -10,7 +12,7 @@ def use_batches_of(records, monkeypatch):
 
     def application(self, entry, hooks=None):
         app = build(self, entry, hooks)
-        app.program.commit_records = records
+        app.program.options = replace(app.program.options, commit_records=records)
         return app
 
     monkeypatch.setattr(Planner, "application", application)

@@ -8,6 +8,7 @@ import streamlog
 from streamlog import Streams, col
 from streamlog.client.cluster.registry import registry
 from streamlog.errors import ConfigError
+from streamlog.streams.running.run_state import close_engine, open_engine
 from streamlog.testing import TopologyDriver
 
 
@@ -29,11 +30,11 @@ def test_session_timeout_ms_applies_to_the_group_and_the_transaction(cluster):
     cluster.create_topic("in")
     app = Streams(cluster, "app", session_timeout_ms=7_000)
     app.stream("in").to("out")
-    engine = app.program.open_engine()
+    engine = open_engine(app.program)
     assert (
         engine._consumer.config.session_timeout_ms == engine._producer.config.transaction_timeout_ms == 7_000
     )
-    app.program.close_engine()
+    close_engine(app.program)
 
 
 def test_private_cluster_is_opened_only_when_it_is_used():
@@ -63,7 +64,7 @@ def test_driver_releases_everything_if_its_constructor_fails(cluster):
         patch.setattr(TopologyDriver, "run", lambda _: 1 / 0)
         TopologyDriver(app, commit_records=1)
     assert set(registry.clusters) <= before
-    assert app.program.engine is None and app.program.commit_records == 50
+    assert app.program.run.engine is None and app.program.options.commit_records == 50
 
 
 def test_driver_sends_headers(cluster):
@@ -75,8 +76,8 @@ def test_driver_sends_headers(cluster):
 
 
 def test_idle_timeout_is_a_duration(cluster):
-    assert Streams(cluster, "app").program.idle_timeout_ms is None
-    assert Streams(cluster, "app", idle_timeout="30s").program.idle_timeout_ms == 30_000
+    assert Streams(cluster, "app").program.options.idle_timeout_ms is None
+    assert Streams(cluster, "app", idle_timeout="30s").program.options.idle_timeout_ms == 30_000
     with pytest.raises(ConfigError, match="invalid idle_timeout='soon'"):
         Streams(cluster, "app", idle_timeout="soon")
 

@@ -40,7 +40,7 @@ class Processes:
         """Complete a rebalance. A member that commits during one fails, and would restart forever."""
         for _ in range(4):
             for engine in self.engines:
-                engine._reader.gather(0.0, engine.program.commit_records)
+                engine._reader.gather(0.0, engine.program.options.commit_records)
 
     def step(self, times):
         """Run one instance for a while, as if the others were stalled."""

@@ -45,7 +45,7 @@ def test_unbounded_run_in_an_event_loop_is_rejected(cluster):
 
 def test_application_name_cannot_run_twice_in_one_process(cluster):
     with copying(cluster) as app:
-        until(lambda: app.program.engine.is_running)  # entering waits only a second for the thread
+        until(lambda: app.program.run.engine.is_running)  # entering waits only a second for the thread
         with pytest.raises(IllegalStateError, match=r"another application called 'app' runs in this process"):
             copying(cluster).run()
         with pytest.raises(IllegalStateError, match=r"application 'app' is already running"):

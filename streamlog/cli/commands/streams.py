@@ -178,9 +178,11 @@ def _run_in_workers(found: list[Any], arguments: argparse.Namespace, terminal: T
 
 def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool) -> None:
     """Run each application in its own thread. If one fails, stop them all."""
+    from streamlog.streams.running.main_loop import ThreadedRun
+
     runtime = ThreadedRuntime()
     changed = runtime.waiter()
-    running_apps = [app.program.threaded_run(stop_at_end) for app in found]
+    running_apps = [ThreadedRun(app.program, stop_at_end) for app in found]
     failures: list[BaseException] = []
     stdin_closed = False
 

@@ -27,7 +27,10 @@ def saving_measurements(found: Sequence[Streams], directory: str | None) -> Iter
         yield
     finally:
         if directory is not None:
-            _save([app.program.profile.measurements() for app in found if app.program.profile], directory)
+            _save(
+                [app.program.run.profile.measurements() for app in found if app.program.run.profile],
+                directory,
+            )
 
 
 def _save(measured: list[Measurements], directory: str) -> None:

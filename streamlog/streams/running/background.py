@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.runtime import ERROR, Logger
 from streamlog.streams.rows.async_calls import use_loop
 from streamlog.streams.running.main_loop import ThreadedRun, already_running
+from streamlog.streams.running.run_state import close_engine, open_engine
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -33,8 +34,8 @@ def reporting_failure(program: Program) -> Iterator[None]:
     try:
         yield
     except BaseException as error:
-        if program.engine is None:  # otherwise this call was rejected, and another run continues
-            program.failure = error
+        if program.run.engine is None:  # otherwise this call was rejected, and another run continues
+            program.run.failure = error
             Logger("streamlog.streams").log(
                 ERROR, "application %r has failed and stopped: %s", program.name, error, exc_info=error
             )
@@ -47,8 +48,8 @@ class BackgroundRun(ThreadedRun):
     def __init__(self, program: Program, stop_at_end: bool, loop: AbstractEventLoop | None) -> None:
         super().__init__(program, stop_at_end)
         self._loop = loop
-        program.is_started = True
-        program.failure = None
+        program.run.is_started = True
+        program.run.failure = None
 
     def run(self) -> None:
         with reporting_failure(self._program), use_loop(self._loop):
@@ -59,7 +60,7 @@ class ContextRun:
     """The run that belongs to one `with app` or `async with app` block, and its thread."""
 
     def __init__(self, program: Program, loop: AbstractEventLoop | None = None) -> None:
-        if program.engine is not None and program.engine.is_running:
+        if program.run.engine is not None and program.run.engine.is_running:
             raise already_running(program)
         self._program = program
         self._run = BackgroundRun(program, False, loop)
@@ -73,9 +74,9 @@ class ContextRun:
         then, the stores are read from their changelogs.
         """
         try:
-            engine = self._program.open_engine()
+            engine = open_engine(self._program)
         except Exception as error:
-            self._program.failure = error
+            self._program.run.failure = error
             raise
         unassigned = engine.readable
         try:
@@ -89,7 +90,7 @@ class ContextRun:
                     break
         except BaseException:
             self._stop_and_join()
-            self._program.close_engine()
+            close_engine(self._program)
             raise
 
     def exit(self, exception: BaseException | None) -> None:

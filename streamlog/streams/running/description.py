@@ -37,7 +37,9 @@ def describe(program: Program) -> Description:
     for node in nodes:
         for parent in node.parents:
             children[parent].append(node)
-    lines = [f"application {program.name!r}, {'exactly once' if program.exactly_once else 'at least once'}"]
+    lines = [
+        f"application {program.name!r}, {'exactly once' if program.options.exactly_once else 'at least once'}"
+    ]
     visited: set[Node] = set()
 
     def visit(node: Node, depth: int) -> None:

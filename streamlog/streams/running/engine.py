@@ -12,6 +12,7 @@ resumes at the committed offsets, which is also correct if the outcome of the tr
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
@@ -98,13 +99,14 @@ class Engine:
 
         A rebuild passes `until`, where the inputs end, and the `copartitioning` of its application.
         """
-        self.program = program
-        self.cluster = cluster
+        options, run = program.options, program.run
+        self.program, self.cluster = program, cluster
+        self.process_id = os.getpid()
         self._until = until
         self._runtime = runtime_of(cluster)
         self.clock = self._runtime.clock
         self.faults = program.hooks.faults or Faults(
-            cluster, program.name, program.on_error, program.dead_letters
+            cluster, program.name, options.on_error, options.dead_letters
         )
         self.retries = Retries(program, self.clock)
         self.wall_ms = self.clock.wall_ms
@@ -113,10 +115,10 @@ class Engine:
         self._seen_offsets: dict[TopicPartition, int] = {}
         self._seen_ms = self.clock.monotonic_ms()
         """When `_seen_offsets`, the group's committed offsets, last changed."""
-        self.batch_size: BatchSize | None = BatchSize(program.commit_interval_ms)
-        self._records_max = program.commit_records
+        self.batch_size: BatchSize | None = BatchSize(options.commit_interval_ms)
+        self._records_max = options.commit_records
         """The size limit of a batch. It is reduced during the search for a record that made a batch fail."""
-        idle_ms = DEFAULT_IDLE_MS if program.idle_timeout_ms is None else program.idle_timeout_ms
+        idle_ms = DEFAULT_IDLE_MS if options.idle_timeout_ms is None else options.idle_timeout_ms
         self._idle = IdleTimeouts(idle_ms, idle_ms)
         self._deployment = None if copartitioning else checked_deployment(program, cluster)
         self._copartitioning = copartitioning or Copartitioning(program, cluster)
@@ -130,10 +132,12 @@ class Engine:
         self._is_restored = self._has_been_assigned = False
         self._checkpoints = Checkpoints(program, cluster)
         self._traffic = EngineMetrics(self)
-        program.profile = self._traffic.profile
-        if program.disks is not None:
-            program.disks.keep([])
-        program.disks = Disks(cluster, program.name, program.state_dir) if program.on_disk else None
+        run.profile = self._traffic.profile
+        if run.disks is not None:
+            run.disks.keep([])
+        run.disks = Disks(cluster, program.name, options.state_dir) if options.on_disk else None
+        logs = {program.log_topic(spec) for spec, _ in program.topology.stores.values()}
+        run.log_ids = {topic: cluster.topic(topic).topic_id for topic in logs}
         self._runner = AsyncRunner(program.name)
         try:
             with self._runner.active():  # loading a global table can call on_error
@@ -179,10 +183,10 @@ class Engine:
         options: dict[str, Any] = {"linger_ms": LINGER_MS, "max_request_size": self._record_bytes_max}
         if not backend_of(cluster).own_name:
             options["buffer_memory"] = max(BUFFER_BYTES, self._record_bytes_max)
-        if program.exactly_once:
+        if program.options.exactly_once:
             options |= {
                 "transactional_id": f"{program.name}-0",
-                "transaction_timeout_ms": program.session_timeout_ms,
+                "transaction_timeout_ms": program.options.session_timeout_ms,
             }
         self._producer = processing_producer(cluster, **options)
 
@@ -258,7 +262,7 @@ class Engine:
 
     def expect_no_more_input(self, is_expected: bool = True) -> None:
         """Do not hold results back for partitions that have no records, unless the program sets a timeout."""
-        if self.program.idle_timeout_ms is None:
+        if self.program.options.idle_timeout_ms is None:
             self._idle = self._idle._replace(holding_ms=0 if is_expected else DEFAULT_IDLE_MS)
 
     @property
@@ -321,7 +325,7 @@ class Engine:
             self._seen_offsets, self._seen_ms = stored, now_ms
         ends = {**self._reader.end_offsets(moves & others), **ends}
         firsts = self._consumer.beginning_offsets(others - stored.keys())
-        return now_ms - self._seen_ms > self.program.session_timeout_ms or all(
+        return now_ms - self._seen_ms > self.program.options.session_timeout_ms or all(
             stored.get(tp, firsts.get(tp, 0)) >= ends[tp] for tp in others
         )
 
@@ -353,13 +357,13 @@ class Engine:
         if not self._is_consistent:
             self.reopen()
         self._is_consistent = False  # an error could lose records that have been polled
-        limit = min(self._records_max, self.program.commit_records)
+        limit = min(self._records_max, self.program.options.commit_records)
         if self.batch_size is not None:
             limit = min(limit, self.batch_size.records)
         if self._timing.needs_polling:
             timeout = min(timeout, POLL_SECONDS)
-        wanted = max(limit, READ_RECORDS_MIN) if len(self.plans) == 1 else self.program.commit_records
-        self._reader.gather(timeout, min(wanted, self.program.commit_records))
+        wanted = max(limit, READ_RECORDS_MIN) if len(self.plans) == 1 else self.program.options.commit_records
+        self._reader.gather(timeout, min(wanted, self.program.options.commit_records))
         wall_ms = self.wall_ms()
         taken = self._scheduler.take(self.tasks, limit, wall_ms, self._idle)
         if self.has_new_links:  # checked last, because `taken` may be from a new writer
@@ -406,7 +410,7 @@ class Engine:
         self.batches_sent += 1
         self._commit()
         self._traffic.stepped(taken.values(), worked_us - begun_us, self.clock.monotonic_us() - worked_us)
-        self._records_max = min(2 * self._records_max, self.program.commit_records)
+        self._records_max = min(2 * self._records_max, self.program.options.commit_records)
         self.faults.finish_batch()
         for task in self.tasks.values():
             task.commit()
@@ -457,7 +461,7 @@ class Engine:
         if self._deployment is not None and not self._deployment.on_assigned():
             raise _InputChanged
         self._has_been_assigned = True
-        readers, disks = self._timing.readers, self.program.disks
+        readers, disks = self._timing.readers, self.program.run.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
         for gone in self.tasks.keys() - wanted:
             for fold in self.tasks.pop(gone).folds.values():
@@ -526,7 +530,7 @@ class Engine:
             if buffer.has_records or timing.readers[tp.topic] in timing.tracked
         }
         producer = self._producer
-        if self.program.exactly_once:
+        if self.program.options.exactly_once:
             with producer.transaction() as transaction:
                 self._send(producer)
                 transaction.commit_offsets(self._consumer, self._with_progress(offsets))

@@ -30,7 +30,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
     ]
     repartitions = [topic for plan in plans for topic in plan.sends.values()]
     changelogs = [topic for store in stores if (topic := program.changelog(store)) is not None]
-    dead_letters = (program.hooks.faults or program).dead_letters
+    dead_letters = (program.hooks.faults or program.options).dead_letters
     component = Component(
         kind=program.hooks.kind,
         name=program.name,

@@ -6,9 +6,7 @@ import signal
 import sys
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
-from weakref import WeakKeyDictionary
 
-from streamlog.client.cluster.internals import backend_of
 from streamlog.client.producing.failures import rejection_of
 from streamlog.errors import (
     CommitFailedError,
@@ -17,18 +15,15 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
-from streamlog.runtime import forks
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
+from streamlog.streams.running.run_state import close_engine, open_engine
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Iterator
     from types import FrameType
     from typing import Protocol
 
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
-
-    Rest = Callable[[Engine], None]
 
     class Stoppable(Protocol):
         """Anything that runs until it is stopped."""
@@ -41,14 +36,6 @@ if TYPE_CHECKING:
 _RETRIED_ERRORS: Final = (CommitFailedError, RebalanceInProgressError, TransactionAbortableError)
 PAUSE_MS: Final = 50
 JOIN_PAUSE_MS: Final = 2
-SLEEP_SECONDS: Final = 60.0
-"""The poll timeout of an engine that is woken explicitly."""
-
-
-_running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
-"""The applications that are running in this process, by cluster and name."""
-
-forks.in_child(_running.clear)  # a child inherits no running threads
 
 
 def topics_read(program: Program) -> set[str]:
@@ -56,53 +43,13 @@ def topics_read(program: Program) -> set[str]:
     return {node.topic for node in program.topology.nodes if node.topic is not None}
 
 
-def wake(program: Program) -> None:
-    """Interrupt a running application's wait for records."""
-    if (engine := program.engine) is not None:
-        engine.wake()
-
-
 @contextmanager
 def opened(program: Program) -> Iterator[Engine]:
     """Open the application's engine for a caller that drives it batch by batch."""
     try:
-        yield program.open_engine()
+        yield open_engine(program)
     finally:
-        program.close_engine()
-
-
-def claim(program: Program, cluster: Cluster) -> None:
-    """Reserve the application's name in this process, or raise IllegalStateError.
-
-    Two applications with the same name would take over each other's partitions and transactions.
-    """
-    if try_claim(program, cluster) is not program:
-        raise name_in_use(program)
-
-
-def try_claim(program: Program, cluster: Cluster) -> Program:
-    """Reserve the application's name if it is free, and return the application that has it."""
-    return _running.setdefault(backend_of(cluster), {}).setdefault(program.name, program)
-
-
-def name_in_use(program: Program) -> IllegalStateError:
-    """Build the error for two applications with the same name in one process."""
-    return IllegalStateError(
-        f"another application called {program.name!r} runs in this process; give each a unique name. To "
-        "share one application's work, use more processes: streamlog streams run PROGRAM --workers 4"
-    )
-
-
-def claimant(name: str, cluster: Cluster) -> Program | None:
-    """Return the application that has reserved a name in this process, if any."""
-    return _running.get(backend_of(cluster), {}).get(name)
-
-
-def give_back(program: Program, cluster: Cluster) -> None:
-    """Release the name that `claim` reserved."""
-    names = _running.get(backend_of(cluster), {})
-    if names.get(program.name) is program:
-        del names[program.name]
+        close_engine(program)
 
 
 def already_running(program: Program) -> IllegalStateError:
@@ -110,26 +57,21 @@ def already_running(program: Program) -> IllegalStateError:
     return IllegalStateError(f"application {program.name!r} is already running; call app.stop() first")
 
 
-def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | None:
-    """Run the application in this thread, and return the number of the signal that stopped it, if any.
-
-    `rest` is called whenever the application is idle. A caller that passes it must also wake the engine,
-    which then waits up to `SLEEP_SECONDS` for records.
-    """
+def run(program: Program, stop_at_end: bool) -> None:
+    """Run the application in this thread."""
     if not stop_at_end:
         _check_no_loop(program)
-    engine = program.open_engine()
+    engine = open_engine(program)
     if engine.is_running:
         raise already_running(program)
     engine.is_running = True
-    signals = Signals(engine)
     try:
-        with signals:
+        with Signals(engine):
             ends = None
             if stop_at_end:
                 ends = engine.ends()
                 engine.expect_no_more_input()
-            timeout = 0.0 if stop_at_end else POLL_SECONDS if rest is None else SLEEP_SECONDS
+            timeout = 0.0 if stop_at_end else POLL_SECONDS
             while not engine.stopping:
                 if step(engine, timeout):
                     continue
@@ -140,12 +82,9 @@ def run(program: Program, stop_at_end: bool, rest: Rest | None = None) -> int | 
                     engine.pause(PAUSE_MS)
                 elif ends and not engine.assignment:
                     engine.pause(JOIN_PAUSE_MS)
-                if rest is not None:
-                    rest(engine)
             engine.commit_positions()
     finally:
-        program.close_engine()
-    return signals.received
+        close_engine(program)
 
 
 def release_results(engine: Engine) -> None:
@@ -161,20 +100,20 @@ def release_results(engine: Engine) -> None:
 class ThreadedRun:
     """A run in a thread that the caller provides. It can be stopped at any time, even before it starts."""
 
-    def __init__(self, program: Program, stop_at_end: bool, rest: Rest | None = None) -> None:
-        self._program, self._stop_at_end, self._rest = program, stop_at_end, rest
+    def __init__(self, program: Program, stop_at_end: bool) -> None:
+        self._program, self._stop_at_end = program, stop_at_end
         self._is_stopped = False
 
     def run(self) -> None:
-        engine = self._program.open_engine()
+        engine = open_engine(self._program)
         if self._is_stopped and not engine.is_running:
-            self._program.close_engine()
+            close_engine(self._program)
         else:
-            run(self._program, self._stop_at_end, self._rest)
+            run(self._program, self._stop_at_end)
 
     def stop(self) -> None:
         self._is_stopped = True
-        self._program.stop()
+        self._program.run.stop()
 
 
 def _check_no_loop(program: Program) -> None:
@@ -214,7 +153,6 @@ class Signals:
     def __init__(self, running: Stoppable) -> None:
         self._running = running
         self._previous_handlers: dict[int, Any] = {}
-        self.received: int | None = None
 
     def __enter__(self) -> None:
         for number, default in (
@@ -234,5 +172,4 @@ class Signals:
     def _stop(self, number: int, frame: FrameType | None) -> None:
         if self._running.stopping:
             raise KeyboardInterrupt
-        self.received = number
         self._running.stop()

@@ -91,11 +91,11 @@ class InputReader:
         self._group = cluster.consumer_group(program.name, list(timing.readers))
         self.consumer = self._group.consumer(
             enable_auto_commit=False,
-            isolation_level=program.isolation_level,
+            isolation_level=program.options.isolation_level,
             auto_offset_reset="earliest",
             partition_assignment_strategy="range",  # one member gets the same partition numbers of all topics
             on_revoked=self._revoked.update,
-            session_timeout_ms=program.session_timeout_ms,
+            session_timeout_ms=program.options.session_timeout_ms,
             **({"fetch_max_wait_ms": FETCH_WAIT_MS} if timing.merged else {}),  # type: ignore[arg-type]
         )
 
@@ -156,7 +156,7 @@ class InputReader:
         if not buffered and self._timing.merged and (paused := self.consumer.paused()):
             self.consumer.resume(*paused)
         room = min(records_max, self._ahead.records) - buffered
-        until_ms = self._clock.monotonic_ms() + self._program.commit_interval_ms
+        until_ms = self._clock.monotonic_ms() + self._program.options.commit_interval_ms
         # Poll even if the buffers are full, because a rebalance may be what their records are waiting for.
         count = self._read(0.0 if buffered else timeout, max(room, 1))
         # After a few records, another poll would add as much latency as the first one.
@@ -170,7 +170,7 @@ class InputReader:
         records do not arrive promptly.
         """
         timing, buffers, generation, empty_polls = self._timing, self.buffers, self.generation, 0
-        share = max(1, min(self._program.commit_records, self._ahead.records) // len(buffers))
+        share = max(1, min(self._program.options.commit_records, self._ahead.records) // len(buffers))
         while generation == self.generation:
             hungry = [
                 tp
@@ -204,8 +204,8 @@ class InputReader:
         program = self._program
         polled = self.consumer.poll_columns(timeout, max_records=count_max, fields=self._fields)
         if missed := engine_of(self.consumer).gaps.take_count():
-            if program.profile is not None:
-                program.profile.add_missed(missed)
+            if program.run.profile is not None:
+                program.run.profile.add_missed(missed)
             if program.hooks.faults is not None:
                 program.hooks.faults.miss(missed)
         own = [columns_for(program.name, columns) for columns in polled]

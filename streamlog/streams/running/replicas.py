@@ -67,15 +67,15 @@ class Replicas:
         self.cluster = cluster
         self._program, self._spec, self._is_global = program, spec, is_global
         self._runtime = runtime_of(cluster)
-        if program.engine is None:
+        if program.run.engine is None:
             program.topology.choose_table_logs()
         self.topic = program.log_topic(spec)
         self._topic_id: str | None = None
         self._tombstone_retention_ms = 0
         self._replicas: dict[int, Replica] = {}
         self._consumer: Consumer | None = None
-        is_on_disk = program.on_disk and not is_global
-        self._disks = Disks(cluster, program.name, program.state_dir) if is_on_disk else None
+        is_on_disk = program.options.on_disk and not is_global
+        self._disks = Disks(cluster, program.name, program.options.state_dir) if is_on_disk else None
 
     def exists(self) -> bool:
         """Return whether any process has created this store's log or, for a table, committed an offset."""
@@ -100,7 +100,7 @@ class Replicas:
                 raise
             ends = {}  # the application is creating its topics, or it was reset
         if not is_owner:
-            is_same_log = self._topic_id == self._program.log_ids.get(self.topic)
+            is_same_log = self._topic_id == self._program.run.log_ids.get(self.topic)
             local = {
                 number: fold
                 for number, fold in local.items()
@@ -141,7 +141,7 @@ class Replicas:
             topic_id = topic.topic_id
             ends = {partition.number: partition.high_watermark for partition in topic}
         if topic_id != self._topic_id:
-            if self._spec.source_topic is None and topic_id != self._program.log_ids.get(self.topic):
+            if self._spec.source_topic is None and topic_id != self._program.run.log_ids.get(self.topic):
                 check_meaning(
                     self._program, self.cluster, self._spec.name
                 )  # no engine has checked this changelog
@@ -157,7 +157,7 @@ class Replicas:
         The task's own commit marker may follow its last record. A transaction of another process takes at
         least two offsets: one for a record and one for its marker.
         """
-        markers = 1 if self._program.exactly_once and self._spec.source_topic is None else 0
+        markers = 1 if self._program.options.exactly_once and self._spec.source_topic is None else 0
         return 0 <= end - fold.next_offset <= markers
 
     def _catch_up(self, ends: Mapping[TopicPartition, int], now_ms: int) -> None:

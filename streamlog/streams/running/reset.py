@@ -10,7 +10,6 @@ they follow. It checks first that the input is complete, and replaces the old ch
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from copy import copy
@@ -59,6 +58,7 @@ from streamlog.streams.running.copartitioning import Copartitioning, restore_inp
 from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
+from streamlog.streams.running.run_state import RunState
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
 
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
 
 
 def _check_stopped(program: Program, action: str) -> None:
-    if program.engine is not None or program.cluster.consumer_group(program.name).members():
+    if program.run.engine is not None or program.cluster.consumer_group(program.name).members():
         raise IllegalStateError(f"application {program.name!r} is running; stop it before you {action}")
 
 
@@ -128,8 +128,8 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
     ends = _end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
     _check_replayable(program, deployment, manifest, store, upstream_of(lasts))
-    again: Any = copy(program)
-    again.name = f"{program.name}-reset"
+    again = copy(program)
+    again.name, again.run = f"{program.name}-reset", RunState()
     if read_recorded(cluster, again.name).manifest is not None:
         raise IllegalStateError(f"a rebuild needs the name {again.name!r}, which another application has")
     copartitioning = Copartitioning(program, cluster)
@@ -139,12 +139,11 @@ def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
     again.topology, again.outputs = part, {}
-    if program.dead_letters is not None:
-        again.on_error, again.dead_letters = "skip", None
+    if program.options.dead_letters is not None:
+        again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
     with _without_peeks(part):
-        again.process_id = os.getpid()
-        again.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
+        again.run.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
         run(again, stop_at_end=True)
     if engine.stopping:
         raise KeyboardInterrupt(f"the rebuild of store {store!r} was stopped, and has changed nothing")

@@ -54,8 +54,8 @@ class Scheduler:
         self._writers = Writers(cluster, program.name, timing.links)
         self._senders = {topic: lineage for topic, (lineage, _) in timing.senders.items()}
         self._routes = self._published_routes()
-        self._batch_records = program.commit_records
-        self._delay = InputDelay(program.input_delay_ms) if program.input_delay_ms else None
+        self._batch_records = program.options.commit_records
+        self._delay = InputDelay(program.options.input_delay_ms) if program.options.input_delay_ms else None
         self._partitions_of = partitions_of
         self._tracked: set[TopicPartition] = set()
         self._generation = -1

@@ -68,20 +68,20 @@ class StoreReader:
         The query must not return anything that reads the stores later. It is repeated if a rebalance replaced
         the engine's tasks in the meantime, because their stores may have been cleared.
         """
-        program = self._program
-        if (substitute := program.substitute) is not None:
+        program, run = self._program, self._program.run
+        if (substitute := run.substitute) is not None:
             return self._reader_of(substitute).read(query)
-        if program.engine is not None and program.process_id != os.getpid():
+        if (running := run.engine) is not None and running.process_id != os.getpid():
             raise StoreForkedError(
                 f"application {program.name!r} was started before this process was forked, so its stores no "
                 "longer change here; create and start it after the fork"
             )
         while True:
-            if program.failure is not None:
-                raise self._failed(program.failure) from program.failure
-            engine = program.last_engine
+            if run.failure is not None:
+                raise self._failed(run.failure) from run.failure
+            engine = run.last_engine
             tasks = _NO_TASKS if engine is None else engine.readable
-            is_owner = engine is not None and engine is program.engine and engine.owns_readable
+            is_owner = engine is not None and engine is run.engine and engine.owns_readable
             owned = self._owned
             try:
                 if is_owner and owned.tasks is tasks:
@@ -92,10 +92,10 @@ class StoreReader:
                     with self._lock:
                         result = query(self._stores(cluster, tasks, is_owner, started_us))
             except Exception:
-                if program.last_engine is engine and (engine is None or engine.readable is tasks):
+                if run.last_engine is engine and (engine is None or engine.readable is tasks):
                     raise
             else:
-                if program.last_engine is engine and (engine is None or engine.readable is tasks):
+                if run.last_engine is engine and (engine is None or engine.readable is tasks):
                     return result
 
     def _reader_of(self, substitute: Program) -> StoreReader:
@@ -119,7 +119,7 @@ class StoreReader:
         if complete is not None and cluster.closed:  # the results of a run outlive its cluster
             return latest.stores if latest.tasks is tasks else complete
         replicas, name = self._replicas_on(cluster), self._spec.name
-        if not self._program.is_started and not replicas.exists():
+        if not self._program.run.is_started and not replicas.exists():
             raise IllegalStateError(
                 f"store {name!r} cannot be read because application {self._program.name!r} has not run yet; "
                 "start it with app.run() or `with app:`"

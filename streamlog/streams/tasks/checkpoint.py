@@ -269,13 +269,13 @@ class Checkpoints:
                 break
             try:
                 self._opened = self._cluster.state_store(
-                    f"{name}@{number}" if number else name, self._program.state_dir
+                    f"{name}@{number}" if number else name, self._program.options.state_dir
                 )
             except ClusterLockedError as error:
                 if number == PROCESSES_MAX - 1:
                     self._give_up(error)
             except (ConfigError, UnsupportedOperationError):
-                if self._program.state_dir is not None:
+                if self._program.options.state_dir is not None:
                     raise
                 self._is_off = True  # the cluster has no local directory
             except StorageError as error:

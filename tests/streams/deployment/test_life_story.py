@@ -18,8 +18,8 @@ from streamlog import Streams, col
 from streamlog.errors import GroupIdNotFoundError, IllegalStateError, TopologyChangedError
 from streamlog.streams import sum_
 from streamlog.streams.deployment import changelog_swap
-from streamlog.streams.running import main_loop
 from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.run_state import close_engine, give_back, open_engine
 from streamlog.testing import Simulation, read_records
 
 SEEDS = range(int(os.environ.get("STREAMLOG_LIFE_STORIES", "10")))
@@ -139,8 +139,8 @@ class Life:
 
     def start_beside_the_old_version(self):
         old = self.version.app(self.cluster)
-        engine = old.program.open_engine()
-        main_loop.give_back(old.program, self.cluster)  # as if it ran in another process
+        engine = open_engine(old.program)
+        give_back(old.program, self.cluster)  # as if it ran in another process
         try:
             while not engine.tasks:
                 engine.step(0.05)
@@ -148,7 +148,7 @@ class Life:
             with pytest.raises(TopologyChangedError, match="another version"):
                 self.version.app(self.cluster).run(stop_at_end=True)
         finally:
-            old.program.close_engine()
+            close_engine(old.program)
 
     def pause(self):
         self.write()
@@ -177,12 +177,12 @@ class Life:
     def stop_with_waiting_records(self):
         self.write()
         app = self.version.app(self.cluster)
-        engine = app.program.open_engine()
+        engine = open_engine(app.program)
         try:
             while not engine.batches_sent:
                 engine.step(0.05)
         finally:
-            app.program.close_engine()
+            close_engine(app.program)
         self.note_read(
             self.version, {number for number, n in self.ids("copies").items() if n > self.copies[number]}
         )

@@ -15,8 +15,9 @@ from streamlog.errors import (
     TopologyChangedError,
 )
 from streamlog.streams.deployment.manifest import MANIFEST, POSITION, write_recorded
-from streamlog.streams.running import main_loop, retries
+from streamlog.streams.running import retries
 from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.run_state import give_back
 from streamlog.testing import read_records
 from tests.waiting import until
 
@@ -181,7 +182,7 @@ def test_records_in_a_repartition_topic_are_not_abandoned(cluster):
 def test_version_with_other_stores_waits_until_the_old_one_has_stopped(cluster):
     with built(cluster, copying) as old:
         until(lambda: cluster.consumer_group("app").members())
-        main_loop.give_back(old.program, cluster)  # as if it ran in another process
+        give_back(old.program, cluster)  # as if it ran in another process
         assert built(cluster, lambda app, clicks: clicks.map(col.n).to("out")).plan().can_run
         assert refused(cluster, counting)[1] == ["another version running"]
     assert built(cluster, counting).plan().can_run

@@ -53,7 +53,7 @@ def test_block_can_be_entered_again_after_a_failure(cluster, send):
     app = counting(cluster, lambda value: known[value])
     send(b"x")
     with pytest.raises(StreamProcessingError), app:
-        until(lambda: app.program.failure)
+        until(lambda: app.program.run.failure)
     known["x"] = 1
     with app:
         until(lambda: app.store("n") == {"1": 1})
@@ -63,7 +63,7 @@ def test_block_can_be_entered_again_after_a_failure(cluster, send):
 
 def test_nested_block_is_rejected_and_the_application_continues(cluster, send, caplog):
     with counting(cluster) as app:
-        until(lambda: app.program.engine.is_running)  # entering waits only a second for the thread
+        until(lambda: app.program.run.engine.is_running)  # entering waits only a second for the thread
         with pytest.raises(IllegalStateError, match="already running"), app:
             pass
         with ThreadPoolExecutor() as pool, pytest.raises(IllegalStateError, match="already running"):

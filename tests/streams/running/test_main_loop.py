@@ -35,7 +35,7 @@ def test_fenced_application_raises():
             until(lambda: written(cluster) == [2])
             processing_producer(cluster, transactional_id="app-0").close()
             producer.send("in", b"2").result()
-            until(lambda: app.program.failure is not None)
+            until(lambda: app.program.run.failure is not None)
         doubling(cluster).run(stop_at_end=True)
         assert written(cluster) == [2, 4]
 

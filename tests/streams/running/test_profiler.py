@@ -126,7 +126,7 @@ def test_small_batches_are_summarized_with_their_own_commit_times(stopped, clock
     app, pending = Streams(stopped, "app", commit_records=1), []
 
     def slow(value):
-        pending.append(len(app.program.profile._pending))
+        pending.append(len(app.program.run.profile._pending))
         clock.advance(10)
 
     app.stream("in").peek(slow)

@@ -13,8 +13,9 @@ from streamlog import Streams, session, sliding, sum_, tumbling
 from streamlog.errors import ClosedError, TopologyChangedError
 from streamlog.runtime import ThreadedRuntime
 from streamlog.runtime.clock import ManualClock
-from streamlog.streams.running.main_loop import give_back, opened
+from streamlog.streams.running.main_loop import opened
 from streamlog.streams.running.replicas import Replicas
+from streamlog.streams.running.run_state import give_back
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from tests.waiting import until
 

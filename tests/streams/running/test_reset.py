@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
+from msgspec.structs import replace
 
 import streamlog
 from streamlog.errors import ConfigError, IllegalStateError, TopologyChangedError
 from streamlog.streams import Streams, col, count, sum_
 from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.run_state import close_engine, open_engine
 from tests.streams import three_programs
 from tests.waiting import until
 
@@ -37,12 +39,12 @@ def pages(cluster, aggregate):
 
 def ended_early(app):
     """Stop early, so that records remain in the repartition topics."""
-    app.program.commit_records = 7
-    engine = app.program.open_engine()
+    app.program.options = replace(app.program.options, commit_records=7)
+    engine = open_engine(app.program)
     while engine.step(0.1) == 0:
         pass
     engine.step(0.0)
-    app.program.close_engine()
+    close_engine(app.program)
 
 
 def written(cluster, topic):

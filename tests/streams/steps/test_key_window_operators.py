@@ -152,7 +152,7 @@ def test_last_close_time_is_known_after_a_restart(kind, close_ms):
     with TopologyDriver(app) as driver:
 
         def last_close_ms():
-            [store] = [task.stores["n"] for task in app.program.engine.tasks.values()]
+            [store] = [task.stores["n"] for task in app.program.run.engine.tasks.values()]
             return ClosingByKey(store, windows, app.program.aggregates["n"]).last_close_ms()
 
         assert last_close_ms() == -1

@@ -274,7 +274,7 @@ def test_only_shared_values_are_copied(program, copying):
     app = Streams(":memory:", "app")
     program(orders(app), app.table("users", value="json"))
     with TopologyDriver(app, PARTITIONS):
-        tasks = app.program.engine.tasks.values()
+        tasks = app.program.run.engine.tasks.values()
         assert list({repr(node) for one in tasks for node in one.ownership.copying}) == copying
 
 

@@ -7,6 +7,7 @@ import pytest
 import streamlog
 from streamlog.errors import StreamlogTimeoutError
 from streamlog.streams import Streams, session, sliding, tumbling
+from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.streams.tasks import purge
 
 HOUR_MS = 3_600_000
@@ -55,7 +56,7 @@ def step_through(cluster, windows, hours, keys=20):
     cluster.create_topic("in", retention_ms=-1)
     app = Streams(cluster, "app")
     app.stream("in", key="str").group_by_key().window(windows).count("n")
-    engine = app.program.create_engine(cluster)
+    engine = create_engine(app.program, cluster)
     try:
         for hour in hours:
             with cluster.producer() as producer:
@@ -66,7 +67,7 @@ def step_through(cluster, windows, hours, keys=20):
                 engine.step(0.0)
             yield app
     finally:
-        app.program.close_engine()
+        close_engine(app.program)
 
 
 @pytest.fixture

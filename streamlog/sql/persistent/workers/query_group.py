@@ -15,7 +15,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.streams.running.main_loop import claimant
+from streamlog.streams.running.run_state import claimant
 from streamlog.streams.running.writers import high_watermarks
 
 if TYPE_CHECKING:

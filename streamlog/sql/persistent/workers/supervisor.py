@@ -22,7 +22,8 @@ from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling
 from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
-from streamlog.streams.running.main_loop import Signals, claimant, give_back, name_in_use, try_claim
+from streamlog.streams.running.main_loop import Signals
+from streamlog.streams.running.run_state import claimant, give_back, name_in_use, try_claim
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -301,7 +302,7 @@ class Workers:
                     self._restart(key)
                 elif worker.is_running:
                     worker.check_requests()
-                    if (engine := worker.app.program.engine) is not None and engine.has_new_links:
+                    if (engine := worker.app.program.run.engine) is not None and engine.has_new_links:
                         engine.wake()
                     worker.publish_if_due()
             has_standby = any(

@@ -24,7 +24,8 @@ from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.rows.topology import repartition_topic
-from streamlog.streams.running.main_loop import give_back, opened, release_results, step, topics_read, wake
+from streamlog.streams.running.main_loop import opened, release_results, step, topics_read
+from streamlog.streams.running.run_state import give_back
 
 if TYPE_CHECKING:
     from streamlog.runtime import Task, Waiter
@@ -98,7 +99,7 @@ class QueryWorker(Hooks):
         """Whether the application's stores hold the committed state of all partitions."""
         if self.is_inline:
             return self.owns_all and (self.is_running or self.is_complete)
-        engine = self.app.program.engine
+        engine = self.app.program.run.engine
         return engine is not None and engine.owns_all_partitions
 
     def links(self) -> Links:
@@ -236,7 +237,7 @@ class QueryWorker(Hooks):
     def stop(self) -> None:
         """Make the worker stop after the current batch. Any thread may call this."""
         self._is_stopping = True
-        self.app.program.stop()
+        self.app.program.run.stop()
 
     def join(self) -> None:
         """Wait until the worker has exited, unless this is its own thread.
@@ -263,7 +264,7 @@ class QueryWorker(Hooks):
         waiter = self._runtime.waiter()
         self._asking[waiter] = None
         try:
-            wake(self.app.program)
+            self.app.program.run.wake()
             return not self.has_exited and waiter.wait(CHECK_MS) and not self.has_exited
         finally:
             self._asking.pop(waiter, None)
@@ -273,7 +274,7 @@ class QueryWorker(Hooks):
 
         Other threads see the offsets of a batch slightly earlier.
         """
-        engine = self.app.program.last_engine
+        engine = self.app.program.run.last_engine
         if engine is None:
             return
         sent, waits = engine.batches_sent, polling(self._cluster)
@@ -284,7 +285,7 @@ class QueryWorker(Hooks):
         """Wake the worker if another process has asked for the results that it holds back."""
         self._requested = self._statuses.get(self.name).requested
         if self._requested > self._released:
-            wake(self.app.program)
+            self.app.program.run.wake()
 
     def _rest(self, engine: Engine) -> None:
         """Respond to the callers whose records have been processed. Called when the engine is idle."""

@@ -13,6 +13,7 @@ from unittest import mock
 from zlib import crc32
 
 import pytest
+from msgspec.structs import replace
 
 import streamlog
 from streamlog.errors import SqlError
@@ -88,9 +89,9 @@ def running(kind, query, partitions=1, on_disk=False):
         cluster.sql(f"CREATE {kind} result AS {query}")
         catalogue = Catalogue(cluster)
         app = Planner(cluster, catalogue).application(catalogue.find("result"))
-        app.program.on_disk = on_disk
+        app.program.options = replace(app.program.options, on_disk=on_disk)
         # With a timeout, a partition that the test has not written to yet holds the watermark back.
-        app.program.idle_timeout_ms = 1000
+        app.program.options = replace(app.program.options, idle_timeout_ms=1000)
         with TopologyDriver(app, dict.fromkeys("abtu", partitions)) as driver:
             run = Run(cluster, driver)
             run.topics = sorted(node.topic for node in app.program.topology.nodes if node.topic)

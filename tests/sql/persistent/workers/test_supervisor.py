@@ -60,8 +60,8 @@ def test_idle_query_blocks_until_records_arrive(cluster):
     cluster.sql(COUNT)
     cluster.sql.run(stop_at_end=True)
     (worker,) = cluster.sql._context.workers._workers.values()
-    steps, step = [], worker.app.program.engine.step
-    worker.app.program.engine.step = lambda timeout: steps.append(timeout) or step(timeout)
+    steps, step = [], worker.app.program.run.engine.step
+    worker.app.program.run.engine.step = lambda timeout: steps.append(timeout) or step(timeout)
     cluster.sql("INSERT INTO clicks VALUES ('/')")
     cluster.sql.run(stop_at_end=True)
     until(lambda: steps)

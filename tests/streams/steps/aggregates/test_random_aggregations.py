@@ -305,7 +305,7 @@ def test_distinct_values_expire_with_their_window(store):
             for time in range(55):
                 driver.send("in", time, key="k", timestamp=time, run=time % 3 == 0)
             for _ in range(2):
-                (running,) = app.program.engine.tasks.values()
+                (running,) = app.program.run.engine.tasks.values()
                 assert len(running.stores["users"]) == 1 + 5
                 driver.restart()
                 driver.run()

@@ -1,0 +1,132 @@
+"""The state of an application's current or most recent run, and the opening and closing of its engine."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+from weakref import WeakKeyDictionary
+
+from msgspec import Struct
+
+from streamlog.client.cluster.internals import backend_of
+from streamlog.errors import IllegalStateError, TopologyChangedError
+from streamlog.runtime import forks
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
+    from streamlog.streams.running.engine import Engine
+    from streamlog.streams.running.profiler import Profile
+    from streamlog.streams.tasks.disk import Disks
+
+_running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
+"""The applications that are running in this process, by cluster and name."""
+
+forks.in_child(_running.clear)  # a child inherits no running threads
+
+
+class RunState(Struct):
+    """Everything about a program that changes when it runs.
+
+    Attributes:
+        engine: The engine, while it is open.
+        last_engine: The engine of the current or most recent run. Its stores remain readable after the run.
+        log_ids: The ID of each topic from which `last_engine` restores a store.
+        disks: The files of `last_engine`'s stores.
+        profile: The measurements of the current or most recent run.
+        is_started: Whether a run has begun or may be about to. A store that has no changelog yet is empty then.
+        failure: The exception that ended the most recent run, if that ran in the background.
+        substitute: The copy that is running in the program's place; see `Program.substituted`.
+    """
+
+    engine: Engine | None = None
+    last_engine: Engine | None = None
+    log_ids: dict[str, str] = {}
+    disks: Disks | None = None
+    profile: Profile | None = None
+    is_started: bool = False
+    failure: BaseException | None = None
+    substitute: Program | None = None
+
+    def wake(self) -> None:
+        """Interrupt the run's wait for records. Any thread may call this."""
+        if (engine := self.engine) is not None:
+            engine.wake()
+
+    def stop(self) -> None:
+        """Stop the run after it has committed its current batch. Any thread may call this."""
+        if (engine := self.engine) is not None:
+            engine.stop()
+
+
+def open_engine(program: Program) -> Engine:
+    """Return the engine, first creating it on the application's own cluster if there is none."""
+    from streamlog.streams.running.flow import publish_error, publish_flow
+
+    if program.run.engine is not None:
+        return program.run.engine
+    try:
+        engine = create_engine(program, program.cluster)
+    except TopologyChangedError as error:
+        publish_error(program, str(error))
+        raise
+    try:
+        publish_flow(program, engine.plans)
+    except BaseException:
+        close_engine(program)
+        raise
+    return engine
+
+
+def create_engine(program: Program, cluster: Cluster) -> Engine:
+    """Create an engine on the given cluster, and make it the application's engine."""
+    from streamlog.streams.running.engine import Engine
+
+    if try_claim(program, cluster) is not program:
+        raise name_in_use(program)
+    run = program.run
+    run.last_engine = None  # a new engine deletes the files of the previous one's stores
+    try:
+        engine = run.engine = Engine(program, cluster)
+    except BaseException:
+        give_back(program, cluster)
+        raise
+    run.last_engine, run.is_started, run.failure = engine, True, None
+    return engine
+
+
+def close_engine(program: Program) -> None:
+    """Close the engine, if there is one. Its stores remain readable."""
+    engine, program.run.engine = program.run.engine, None
+    if engine is not None:
+        try:
+            engine.close()
+        finally:
+            give_back(program, engine.cluster)
+
+
+def try_claim(program: Program, cluster: Cluster) -> Program:
+    """Reserve the application's name if it is free, and return the application that has it.
+
+    Two applications with the same name would take over each other's partitions and transactions.
+    """
+    return _running.setdefault(backend_of(cluster), {}).setdefault(program.name, program)
+
+
+def name_in_use(program: Program) -> IllegalStateError:
+    """Build the error for two applications with the same name in one process."""
+    return IllegalStateError(
+        f"another application called {program.name!r} runs in this process; give each a unique name. To "
+        "share one application's work, use more processes: streamlog streams run PROGRAM --workers 4"
+    )
+
+
+def claimant(name: str, cluster: Cluster) -> Program | None:
+    """Return the application that has reserved a name in this process, if any."""
+    return _running.get(backend_of(cluster), {}).get(name)
+
+
+def give_back(program: Program, cluster: Cluster) -> None:
+    """Release the name that `try_claim` reserved."""
+    names = _running.get(backend_of(cluster), {})
+    if names.get(program.name) is program:
+        del names[program.name]
