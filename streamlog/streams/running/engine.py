@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
+from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import backend_of, processing_producer, runtime_of
@@ -71,6 +72,17 @@ _RECORD_ERRORS: Final = (SerializationError, SqlError)
 """The library's own errors that a record can cause, and to which the error policy therefore applies."""
 
 
+class Recovery(Enum):
+    """The work that an engine must do before it can process another batch."""
+
+    NONE = auto()
+    """The tasks and the reader's positions agree with the last commit."""
+    RESTORE = auto()
+    """A batch is incomplete. If it fails, the engine must restart from the last commit."""
+    REPLAN = auto()
+    """An input has changed, so the engine must also plan the topology again."""
+
+
 class _InputChanged(Exception):
     """An input topic has gained partitions or was recreated, so the topology must be planned again."""
 
@@ -103,8 +115,7 @@ class Engine:
         self.program, self.cluster = program, cluster
         self.process_id = os.getpid()
         self._until = until
-        self._runtime = runtime_of(cluster)
-        self.clock = self._runtime.clock
+        self.clock = runtime_of(cluster).clock
         self.faults = program.hooks.faults or Faults(
             cluster, program.name, options.on_error, options.dead_letters
         )
@@ -123,13 +134,12 @@ class Engine:
         self._deployment = None if copartitioning else checked_deployment(program, cluster)
         self._copartitioning = copartitioning or Copartitioning(program, cluster)
         self._use(plan_topology(program, cluster))
-        self._must_replan = False
         self.tasks: dict[tuple[int, int], Task] = {}
         self._timers_due: dict[tuple[int, int], list[int | None]] = {}
         """When the timers are due of the tasks that a failed batch has discarded."""
         self.restoring: Task | None = None
         self.readable: list[Task] = []
-        self._is_restored = self._has_been_assigned = False
+        self._has_been_assigned = False
         self._checkpoints = Checkpoints(program, cluster)
         self._traffic = EngineMetrics(self)
         run.profile = self._traffic.profile
@@ -160,11 +170,7 @@ class Engine:
 
     def _open(self) -> None:
         program, cluster = self.program, self.cluster
-        self._is_consistent = True
-        """False while the tasks hold changes that are not committed."""
         self._committed: dict[TopicPartition, int] = {}
-        self._has_seeds = False
-        """Whether a table has rows that its new changelog lacks, so that a commit is due."""
         self._positions: dict[TopicPartition, tuple[int, Progress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
@@ -189,11 +195,12 @@ class Engine:
                 "transaction_timeout_ms": program.options.session_timeout_ms,
             }
         self._producer = processing_producer(cluster, **options)
+        self._recovery = Recovery.NONE
 
     @property
     def owns_readable(self) -> bool:
         """Whether `readable` is current. After a revocation, another process may be changing those stores."""
-        return self._is_restored and not self._reader.is_rebalancing
+        return self._reader.is_settled
 
     @property
     def has_recovered(self) -> bool:
@@ -208,7 +215,7 @@ class Engine:
     def close(self) -> None:
         """Leave the group. Checkpoint the stores first, unless a batch is incomplete."""
         try:
-            if self._is_consistent:
+            if self._recovery is Recovery.NONE:
                 for fold in self._folds():
                     self._checkpoints.save(fold)
         finally:
@@ -228,7 +235,6 @@ class Engine:
                 Logger("streamlog.streams").log(WARNING, message, self.program.name, error)
 
     def _leave(self) -> None:
-        self._is_restored = False
         self._reader.close()
         self._scheduler.close()
         self._producer.close()
@@ -250,15 +256,15 @@ class Engine:
             key: [timer.kept_ms for timer in task.timers] for key, task in self.tasks.items() if task.timers
         }
         self.tasks, self.batches_applied = {}, self.batches_sent
-        if self._must_replan:
+        if self._recovery is Recovery.REPLAN:
             plans = plan_topology(self.program, self.cluster)
             self._deployment = checked_deployment(self.program, self.cluster, plans)
             self._use(plans)
-            self._must_replan, self._timers_due = False, {}
+            self._recovery, self._timers_due = Recovery.RESTORE, {}
         self._open()
 
     def pause(self, ms: int) -> None:
-        self._runtime.waiter().wait(ms)
+        runtime_of(self.cluster).waiter().wait(ms)
 
     def expect_no_more_input(self, is_expected: bool = True) -> None:
         """Do not hold results back for partitions that have no records, unless the program sets a timeout."""
@@ -280,8 +286,8 @@ class Engine:
     def check_inputs(self) -> bool:
         """Return whether the inputs are as planned. If not, the next step plans again, without awaiting a rebalance."""
         if self._deployment is not None and not self._deployment.has_same_inputs():
-            self._must_replan, self._is_consistent = True, False
-        return not self._must_replan
+            self._recovery = Recovery.REPLAN
+        return self._recovery is not Recovery.REPLAN
 
     def ends(self) -> dict[TopicPartition, int]:
         """Return the current end offsets of the input topics."""
@@ -331,7 +337,7 @@ class Engine:
 
     def commit_positions(self) -> None:
         """Commit the offsets after the last batch, so that trailing transaction markers leave no lag."""
-        if not self._is_consistent:
+        if self._recovery is not Recovery.NONE:
             return
         if self._reader.buffers and not self._reader.buffered:
             self._consumer.commit(
@@ -350,13 +356,13 @@ class Engine:
             try:
                 return self._step(timeout)
             except _InputChanged:
-                self._must_replan = True
+                self._recovery = Recovery.REPLAN
                 return 1
 
     def _step(self, timeout: float) -> int:
-        if not self._is_consistent:
+        if self._recovery is not Recovery.NONE:
             self.reopen()
-        self._is_consistent = False  # an error could lose records that have been polled
+        self._recovery = Recovery.RESTORE  # an error could lose records that have been polled
         limit = min(self._records_max, self.program.options.commit_records)
         if self.batch_size is not None:
             limit = min(limit, self.batch_size.records)
@@ -373,17 +379,17 @@ class Engine:
             )
             self.reopen()
         if taken is None:
-            self._is_consistent = True
+            self._recovery = Recovery.NONE
             return 1
         self._globals.follow()  # even when idle, because `app.store` reads these tables
-        if not taken and not self._is_due(wall_ms) and not self._has_seeds:
+        if not taken and not self._is_due(wall_ms) and not any(fold.seed for fold in self._folds()):
             has_advanced = self._has_advanced()
             if has_advanced and self._scheduler.is_shared:
                 self.faults.start_batch()
                 self._commit()
             elif self._reader.buffered:
                 self.pause(STALL_MS)
-            self._is_consistent = True
+            self._recovery = Recovery.NONE
             if self._reader.has_skipped and not self._reader.buffered:
                 self._reader.has_skipped = False
                 self.commit_positions()
@@ -415,7 +421,7 @@ class Engine:
         for task in self.tasks.values():
             task.commit()
         self.batches_applied = self.batches_sent
-        self._is_consistent = True
+        self._recovery = Recovery.NONE
         self._maintain()
         has_advanced = self._has_advanced()
         return sum(counts) or int(has_advanced)
@@ -489,8 +495,7 @@ class Engine:
             for timer, kept_ms in zip(task.timers, self._timers_due.pop(key, ()), strict=False):
                 timer.resume(kept_ms)
             self.tasks[key] = task
-        self._has_seeds = any(fold.seed for fold in self._folds())
-        self.readable, self._is_restored = list(self.tasks.values()), True
+        self.readable = list(self.tasks.values())
         if disks is not None:
             disks.keep(
                 getattr(store, "disk", None) for task in self.readable for store in task.stores.values()
@@ -540,7 +545,6 @@ class Engine:
             self._consumer.commit(self._with_progress(offsets))
         for fold in self._folds():
             fold.commit(offsets)
-        self._has_seeds = False
         self._committed |= offsets
         if self._deployment is not None:
             self._deployment.on_commit()

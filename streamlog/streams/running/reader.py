@@ -44,7 +44,7 @@ class InputReader:
 
     Attributes:
         buffers: The buffer of each assigned partition.
-        generation: A number that changes whenever the assignment does.
+        generation: A number that changes whenever the assignment does. It is 0 before the first and after `close`.
     """
 
     def __init__(
@@ -100,6 +100,7 @@ class InputReader:
         )
 
     def close(self) -> None:
+        self.generation = 0
         self.consumer.close()
         if self._uncommitted is not None:
             self._uncommitted.close()
@@ -108,6 +109,11 @@ class InputReader:
     def is_rebalancing(self) -> bool:
         """Whether partitions have been revoked, and the tasks do not reflect that yet."""
         return bool(self._revoked) or self._is_assigning
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the reader has joined the group, and the tasks reflect its assignment. Any thread may ask."""
+        return self.generation > 0 and not self.is_rebalancing
 
     @property
     def buffered(self) -> int:
@@ -257,10 +263,10 @@ class InputReader:
 
     def _reassign(self, polled: Iterable[Columns]) -> None:
         assignment, timing = self.consumer.assignment, self._timing
+        self._is_assigning = True  # first, for `is_settled`
         self.generation += 1
         for tp in self.buffers.keys() & (self._revoked | (self.buffers.keys() - assignment)):
             del self.buffers[tp]
-        self._is_assigning = True
         self._revoked.clear()  # before restoring, which can take long enough for another rebalance
         engine_of(
             self.consumer
