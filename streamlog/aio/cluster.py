@@ -33,7 +33,13 @@ from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
-from streamlog.client.cluster.internals import backend_of, make_producer, process_run, runtime_of
+from streamlog.client.cluster.internals import (
+    AsyncCluster,
+    backend_of,
+    make_producer,
+    process_run,
+    runtime_of,
+)
 from streamlog.client.cluster.topic import Partition as BlockingPartition
 from streamlog.client.cluster.topic import PartitionInfo, TopicInfo
 from streamlog.client.cluster.topic import Topic as BlockingTopic
@@ -145,7 +151,7 @@ class Opening(NeedsAsyncWith, NeedsAwait):
         return Cluster(workers, blocking)
 
 
-class Cluster(NeedsAsyncWith, SuggestsNames):
+class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
     """The asyncio version of `streamlog.Cluster`.
 
     Create one with `streamlog.aio.open()` or `streamlog.aio.connect()`, and use it only in the event loop

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Literal, NoReturn, TypeVar, overload
 
 from streamlog.backends.connecting import connect
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import AsyncCluster, blocking_of
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.suggestions import unknown_argument
@@ -25,7 +26,6 @@ from streamlog.streams.table import Table
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Protocol
 
     from streamlog.client.report import Report
     from streamlog.client.serde import Serde
@@ -34,11 +34,6 @@ if TYPE_CHECKING:
     from streamlog.streams.running.description import Description
     from streamlog.streams.running.views import StoreView
     from streamlog.streams.steps.joins.global_table import GlobalTable
-
-    class AsyncCluster(Protocol):
-        """A `streamlog.aio` cluster."""
-
-        _blocking: Cluster
 
 
 V = TypeVar("V")
@@ -144,7 +139,7 @@ class Streams(SuggestsNames):
         self.program = Program(name, _opened(cluster), options, self._hooks)
         """The application's definition, for internal use."""
         # After `create_task(cluster.run(app))`, a store can be read before that task has started.
-        self.program.run.is_started = hasattr(cluster, "_blocking")
+        self.program.run.is_started = isinstance(cluster, AsyncCluster)
         self._sources: dict[tuple[str, str, str], Stream[Any, Any]] = {}
         self._views: dict[str, StoreView] = {}
         self._blocks: list[ContextRun] = []
@@ -575,7 +570,8 @@ def _check_topic(topic: object) -> None:
 
 def _opened(cluster: object) -> Cluster | None:
     """Return the cluster that the argument selects, or None for a private one, which is opened lazily."""
-    cluster = getattr(cluster, "_blocking", cluster)  # unwrap a `streamlog.aio` cluster
+    if isinstance(cluster, AsyncCluster):
+        return blocking_of(cluster)
     if isinstance(cluster, Cluster):
         return cluster
     if not isinstance(cluster, (str, PathLike)):

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from threading import get_ident
 
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import AsyncCluster
 from streamlog.errors import ConfigError, IllegalStateError
 
 _observers: dict[int, int] = {}
@@ -41,7 +42,7 @@ def check_cluster(call: str, cluster: object) -> None:
         return
     hint = (
         f"; for a streamlog.aio cluster, use `await streamlog.testing.aio.{call}(...)`"
-        if hasattr(cluster, "_blocking")
+        if isinstance(cluster, AsyncCluster)
         else ""
     )
     raise ConfigError(

@@ -21,6 +21,17 @@ if TYPE_CHECKING:
 ComponentT = TypeVar("ComponentT")
 
 
+class AsyncCluster:
+    """The base class of `streamlog.aio.Cluster`, for the packages that cannot import it."""
+
+    _blocking: Cluster
+
+
+def blocking_of(cluster: AsyncCluster) -> Cluster:
+    """Return the blocking cluster that an asyncio cluster wraps."""
+    return cluster._blocking
+
+
 def backend_of(cluster: Cluster) -> Backend:
     """Return the cluster's backend."""
     return cluster._backend
