@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.cluster.topic import committed_reader
-from streamlog.streams.running.main_loop import topics_read
 
 if TYPE_CHECKING:
     from streamlog.client.report import Report
@@ -31,7 +30,7 @@ def setup_counts_of(program: Program) -> SetupCounts:
     """
     assert program.run.profile is not None
     records = 0
-    for topic in map(program.cluster.topic, set(topics_read(program))):
+    for topic in map(program.cluster.topic, program.topology.inputs):
         with committed_reader(topic) as reader:
             reader.assign([partition.topic_partition for partition in topic])
             records += sum(1 for _ in reader)

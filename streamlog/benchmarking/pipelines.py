@@ -24,7 +24,7 @@ from streamlog.errors.wording import readable
 from streamlog.streams.app import Streams
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.rows.step_names import lambda_name
-from streamlog.streams.running.main_loop import ThreadedRun, already_running, topics_read
+from streamlog.streams.running.main_loop import ThreadedRun, already_running
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
 if TYPE_CHECKING:
@@ -105,7 +105,7 @@ class Applications(Pipeline):
     def __init__(self, programs: Sequence[Program], topic: str | None) -> None:
         self._originals = programs
         self._written = {name for program in programs for name in program.outputs}
-        read = {name for program in programs for name in topics_read(program)}
+        read = {name for program in programs for name in program.topology.inputs}
         if topic is None and len(read - self._written) == 1:
             (topic,) = read - self._written
         if topic is None or topic not in read:

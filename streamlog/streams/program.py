@@ -24,9 +24,8 @@ from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, computed_keys, format_of, uses_registry
-from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
+from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic, handed_on
 from streamlog.streams.rows.typedefs import (
-    AggregateState,
     AnyStream,
     AnyTable,
     ComputeColumn,
@@ -218,7 +217,7 @@ class Program:
 
     def results_of(self, spec: StoreSpec) -> ComputeColumn:
         """Return the function that converts a store's states to results."""
-        return self.results.get(spec.name, _unchanged)
+        return self.results.get(spec.name, handed_on)
 
     # -- running ---------------------------------------------------------------------------------------------
 
@@ -248,7 +247,3 @@ class Program:
         from streamlog.streams.running.background import BackgroundRun
 
         return BackgroundRun(self, stop_at_end, loop)
-
-
-def _unchanged(states: list[AggregateState]) -> list[Value]:
-    return states

@@ -257,7 +257,7 @@ def run_accept(arguments: argparse.Namespace, terminal: Terminal) -> int:
     name = arguments.name
     with applications(arguments.program, arguments.dir) as found:
         named = [app for app in found if any(finding.name == name for finding in app.plan().findings)]
-        reading_it = [app for app in found if any(node.topic == name for node in app.program.topology.nodes)]
+        reading_it = [app for app in found if name in app.program.topology.inputs]
         for app in named or reading_it or found[:1]:
             app.accept(name, was=arguments.was)
             terminal.note(f"{app.name}: accepted {name}")

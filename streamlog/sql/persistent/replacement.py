@@ -14,7 +14,6 @@ from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.streams.deployment.parts import definitions_of
-from streamlog.streams.running.main_loop import topics_read
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
@@ -52,10 +51,8 @@ def check_upgrade(
             now = "is missing in the new query" if found is None else f"would be {found}"
             reject(f"the existing rows have a column {name} {type}, which {now}")
     old, new = context.planner.application(before), context.planner.application(after)
-    if topics_read(old.program) != topics_read(new.program):
-        reject(
-            f"the query of {statement.name} must keep reading {', '.join(sorted(topics_read(old.program)))}"
-        )
+    if (inputs := sorted(old.program.topology.inputs)) != sorted(new.program.topology.inputs):
+        reject(f"the query of {statement.name} must keep reading {', '.join(inputs)}")
     states = [query.state if isinstance(query, NestedQuery) else None for query in queries]
     if definitions_of(old.program) != definitions_of(new.program) or states[0] != states[1]:
         reject(

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, NamedTuple
 
 from streamlog.streams.deployment.manifest import StorePart
-from streamlog.streams.rows.topology import OLDS, Node, RepartitionNode, Subtopology
+from streamlog.streams.rows.topology import (
+    OLDS,
+    Node,
+    RepartitionNode,
+    Subtopology,
+    reached,
+    topics_of,
+    upstream_of,
+)
 from streamlog.streams.tasks.store_signatures import meanings_of
 
 if TYPE_CHECKING:
@@ -46,23 +53,6 @@ class Parts(NamedTuple):
         return bool(self.stores or self.moves)
 
 
-def reached(nodes: Iterable[Node], following: Callable[[Node], Iterable[Node]]) -> set[Node]:
-    """Return some nodes, and all nodes that `following` leads to from them."""
-    found: set[Node] = set()
-    left = list(nodes)
-    while left:
-        node = left.pop()
-        if node not in found:
-            found.add(node)
-            left += following(node)
-    return found
-
-
-def upstream_of(nodes: Iterable[Node]) -> set[Node]:
-    """Return some nodes and all nodes before them."""
-    return reached(nodes, lambda node: node.parents)
-
-
 def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
     """Describe a program whose topology has been planned."""
     topology, signatures = program.topology, meanings_of(program)
@@ -73,7 +63,7 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
             _arguments(node, topology.nodes),
             f"{node.kind} {spec.format.name}",
             name.startswith(tuple(topology.generated_names)),
-            tuple(sorted(_topics(reached([node], lambda step: step.time_parents)))),
+            tuple(sorted(topics_of(reached([node], lambda step: step.time_parents)))),
             tuple(sorted(step.store.name for step in upstream_of(node.parents) if step.store is not None)),
         )
         for name, (spec, node) in logged.items()
@@ -83,7 +73,7 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
     with_stores = [node for _, node in topology.stores.values()]
     unmoved = reached(with_stores, lambda node: () if isinstance(node, RepartitionNode) else node.parents)
     return Parts(
-        inputs=_topics(topology.nodes),
+        inputs=frozenset(topology.inputs),
         stores=stores,
         partitions={node.store.name: plan.partitions for plan in plans for node in plan.nodes if node.store},
         moves={topic: f"{move.meaning} {_arguments(move, topology.nodes)}" for move, topic in sends.items()},
@@ -91,7 +81,7 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
         tables={name: tables_of(node) for name, (_, node) in logged.items()},
         table_topics=table_topics,
         mirrored=program.table_stores | table_topics,
-        keyed=_topics(unmoved),
+        keyed=frozenset(topics_of(unmoved)),
         shared={
             topic: [
                 name for name, (_, node) in logged.items() if upstream_of([node]) & {move, *move.namesakes}
@@ -114,10 +104,6 @@ def tables_of(node: Node) -> frozenset[str]:
             elif follows:
                 found.add(parent.store.name)
     return frozenset(found)
-
-
-def _topics(nodes: Iterable[Node]) -> frozenset[str]:
-    return frozenset(node.topic for node in nodes if node.topic is not None)
 
 
 def _arguments(last: Node, nodes: list[Node]) -> str:

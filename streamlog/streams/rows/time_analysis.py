@@ -17,7 +17,16 @@ from typing import NamedTuple
 
 from streamlog.streams.rows.event_time import TimeRule
 from streamlog.streams.rows.links import NO_LINKS, Links
-from streamlog.streams.rows.topology import CLOCK, EACH, EVERY, PROCESS, Node, SourceNode, Subtopology
+from streamlog.streams.rows.topology import (
+    CLOCK,
+    EACH,
+    EVERY,
+    PROCESS,
+    Node,
+    SourceNode,
+    Subtopology,
+    reached,
+)
 
 
 class Lineage(NamedTuple):
@@ -204,14 +213,10 @@ class Timing:
         return not self.holding.isdisjoint(self.readers[topic].sources[topic])
 
     def _is_on_cycle(self, topic: str) -> bool:
-        seen: set[Subtopology] = set()
-        pending = [self.readers[topic]]
-        while pending:
-            plan = pending.pop()
-            if plan not in seen:
-                seen.add(plan)
-                pending += [self.readers[written] for written in plan.sends.values()]
-        return self.senders[topic][1] in seen
+        later = reached(
+            [self.readers[topic]], lambda plan: [self.readers[sent] for sent in plan.sends.values()]
+        )
+        return self.senders[topic][1] in later
 
     def _is_merged(self, plan: Subtopology) -> bool:
         topics = {*plan.sources, *plan.sends.values()}
@@ -251,11 +256,11 @@ def _held(lineage: Lineage, topics: frozenset[str]) -> frozenset[str]:
 
 def _is_table(plan: Subtopology, topic: str) -> bool:
     """Return whether a topic feeds a table. At equal times, a table's update precedes a stream's lookup."""
-    reached = set(plan.sources[topic])
+    fed = set(plan.sources[topic])
     for node in plan.nodes:
-        if reached.intersection(node.parents):
+        if fed.intersection(node.parents):
             if node.is_table:
                 return True
             if node.is_by_row and len(node.parents) == 1:  # the table may be built from transformed records
-                reached.add(node)
+                fed.add(node)
     return False

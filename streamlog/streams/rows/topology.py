@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeAlias, TypeVar
 from zlib import crc32
 
@@ -292,10 +292,7 @@ class Topology:
 
     def _attach_timer(self, timer: Node, parent: Node) -> None:
         """Move a timer after the `process` step whose store it uses, because it was declared first."""
-        downstream = {timer}
-        for node in self.nodes:
-            if downstream.intersection(node.parents):
-                downstream.add(node)
+        downstream = reached([timer], children_of(self.nodes).__getitem__)
         if parent in downstream:
             raise ConfigError(
                 f"{parent!r} reads the output of {timer!r} and cannot share its store; use another store name",
@@ -305,6 +302,11 @@ class Topology:
             )
         timer.store, timer.parents = None, (parent,)
         self.nodes.sort(key=downstream.__contains__)
+
+    @property
+    def inputs(self) -> list[str]:
+        """The topics that its sources read."""
+        return topics_of(self.nodes)
 
     @property
     def move_names(self) -> list[str]:
@@ -318,7 +320,7 @@ class Topology:
                 node.known_partitions = node.asked_partitions or there
         self.choose_table_logs()
         counts = self._count(partitions_of)
-        groups = self._group(application)
+        groups = self._group()
         plans = []
         for number, nodes in enumerate(groups):
             sources: dict[str, list[Node]] = {}
@@ -349,10 +351,7 @@ class Topology:
                 msgspec.structs.force_setattr(spec, "source_topic", topic)
 
     def _demand(self) -> None:
-        children: dict[Node, list[Node]] = {node: [] for node in self.nodes}
-        for node in self.nodes:
-            for parent in node.parents:
-                children[parent].append(node)
+        children = children_of(self.nodes)
         for node in reversed(self.nodes):
             node.wanted = frozenset().union(
                 *(
@@ -391,32 +390,26 @@ class Topology:
         }
         fixed = {count for count in counts.values() if count is not None}
         if len(fixed) > 1:
-            found = " and ".join(
+            listing = " and ".join(
                 f"{name!r} has {count}" for name, count in counts.items() if count is not None
             )
             raise ConfigError(
-                f"{node!r} needs topics with equally many partitions, but {found}, so equal keys would be in "
+                f"{node!r} needs topics with equally many partitions, but {listing}, so equal keys would be in "
                 f"different tasks. Call .repartition({max(fixed)}) on the smaller one; for a table, use "
                 f"app.stream(topic, ...).repartition({max(fixed)}).to_table()",
                 option="partitions",
-                value=found,
+                value=listing,
                 allowed="equally many partitions",
             )
-        if (
-            not fixed
-        ):  # all inputs are repartitioned: keep their count, or use the highest among their sources
+        if not fixed:  # all inputs are repartitioned: keep their count, or use the highest of their sources
             known = (origin.known_partitions for origin in origins if isinstance(origin, RepartitionNode))
-            fixed = {max(filter(None, known), default=0) or self._widest(node, partitions_of)}
+            widest = max((partitions_of[topic] for topic in topics_of(upstream_of([node]))), default=1)
+            fixed = {max(filter(None, known), default=widest)}
         for origin in origins:
             if isinstance(origin, RepartitionNode):
                 agreed[origin] = min(fixed)
 
-    def _widest(self, node: Node, partitions_of: Mapping[str, int]) -> int:
-        if node.topic is not None:
-            return partitions_of[node.topic]
-        return max((self._widest(parent, partitions_of) for parent in node.parents), default=1)
-
-    def _group(self, application: str) -> list[list[Node]]:
+    def _group(self) -> list[list[Node]]:
         """Group the nodes that are connected without a repartition topic, or that read the same topic."""
         group = {node: node for node in self.nodes}
 
@@ -432,10 +425,41 @@ class Topology:
                     group[root(node)] = root(parent)
             if node.topic is not None:
                 group[root(node)] = root(readers.setdefault(node.topic, node))
-        found: dict[Node, list[Node]] = {}
+        members: dict[Node, list[Node]] = {}
         for node in self.nodes:
-            found.setdefault(root(node), []).append(node)
-        return list(found.values())
+            members.setdefault(root(node), []).append(node)
+        return list(members.values())
+
+
+def reached(starts: Iterable[T], following: Callable[[T], Iterable[T]]) -> set[T]:
+    """Return some vertices of a graph, and all that `following` leads to from them."""
+    seen: set[T] = set()
+    left = list(starts)
+    while left:
+        vertex = left.pop()
+        if vertex not in seen:
+            seen.add(vertex)
+            left += following(vertex)
+    return seen
+
+
+def upstream_of(nodes: Iterable[Node]) -> set[Node]:
+    """Return some nodes and all nodes before them."""
+    return reached(nodes, lambda node: node.parents)
+
+
+def children_of(nodes: Collection[Node]) -> dict[Node, list[Node]]:
+    """Return the readers of each node. `nodes` must include the parents of all its members."""
+    children: dict[Node, list[Node]] = {node: [] for node in nodes}
+    for node in nodes:
+        for parent in node.parents:
+            children[parent].append(node)
+    return children
+
+
+def topics_of(nodes: Iterable[Node]) -> list[str]:
+    """Return the topics that some nodes read, each once."""
+    return list(dict.fromkeys(node.topic for node in nodes if node.topic is not None))
 
 
 def origins_of(node: Node) -> list[Node]:

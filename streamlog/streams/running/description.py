@@ -12,7 +12,13 @@ from __future__ import annotations
 from html import escape
 from typing import TYPE_CHECKING, Final
 
-from streamlog.streams.rows.topology import Node, RepartitionNode, changelog_topic, repartition_topic
+from streamlog.streams.rows.topology import (
+    Node,
+    RepartitionNode,
+    changelog_topic,
+    children_of,
+    repartition_topic,
+)
 from streamlog.streams.tasks.store_signatures import unused
 
 if TYPE_CHECKING:
@@ -33,10 +39,7 @@ class Description(str):
 def describe(program: Program) -> Description:
     """Describe a program's steps, with their stores and topics."""
     nodes = program.topology.nodes
-    children: dict[Node, list[Node]] = {node: [] for node in nodes}
-    for node in nodes:
-        for parent in node.parents:
-            children[parent].append(node)
+    children = children_of(nodes)
     lines = [
         f"application {program.name!r}, {'exactly once' if program.options.exactly_once else 'at least once'}"
     ]
@@ -78,10 +81,7 @@ _STYLE: Final = "font:13px sans-serif"
 def _columns(nodes: list[Node]) -> dict[Node, int]:
     """Assign a column to each node. A node's first child stays in its column, and others start new ones."""
     columns: dict[Node, int] = {}
-    following: dict[Node, list[Node]] = {node: [] for node in nodes}
-    for node in nodes:
-        for parent in node.parents:
-            following[parent].append(node)
+    following = children_of(nodes)
     width = 0
     for source in nodes:
         waiting = [source]

@@ -38,11 +38,6 @@ PAUSE_MS: Final = 50
 JOIN_PAUSE_MS: Final = 2
 
 
-def topics_read(program: Program) -> set[str]:
-    """Return the application's input topics."""
-    return {node.topic for node in program.topology.nodes if node.topic is not None}
-
-
 @contextmanager
 def opened(program: Program) -> Iterator[Engine]:
     """Open the application's engine for a caller that drives it batch by batch."""

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 def plan_topology(program: Program, cluster: Cluster) -> list[Subtopology]:
     """Plan the topology for the current partition counts. Raise if it has no input, or if one is missing."""
-    if not any(node.topic for node in program.topology.nodes):
+    if not program.topology.inputs:
         raise ConfigError(
             f"application {program.name!r} reads nothing; add a source with app.stream('topic') or "
             "app.table('topic')",

@@ -24,6 +24,7 @@ from streamlog.streams.rows.topology import (
     SourceNode,
     Subtopology,
     handed_on,
+    upstream_of,
 )
 from streamlog.streams.rows.typedefs import AnyStore
 from streamlog.streams.steps.partials import WindowPartials
@@ -62,7 +63,7 @@ class Profile:
         self._committed_faults = self._fault_counts()
         self._abandoned_faults = [0, 0, 0]
         """The part of the engine's fault counts that comes from failed batches."""
-        self._read = {node.topic: 0 for node in self._indexes if node.topic is not None}
+        self._read = dict.fromkeys(engine.program.topology.inputs, 0)
         """The number of records read from each input topic."""
         self._latency_topics = {topic for plan in engine.plans for topic in _latency_topics(plan)}
         self._extracted: dict[str, tuple[int, int]] = {}
@@ -247,12 +248,7 @@ def _latency_topics(plan: Subtopology) -> list[str]:
 
 def _has_event_time(node: Node) -> bool:
     """Return whether the node is downstream of a source with a timestamp extractor."""
-    seen, waiting = {node}, [node]
-    while waiting:
-        new = set(waiting.pop().parents) - seen
-        seen |= new
-        waiting += new
-    return any(node.topic is not None and ", timestamp=" in node.detail for node in seen)
+    return any(step.topic is not None and ", timestamp=" in step.detail for step in upstream_of([node]))
 
 
 def _store_sizes(tasks: list[Task]) -> dict[str, dict[int, StoreReport]]:

@@ -40,7 +40,7 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
-from streamlog.streams.deployment.parts import Parts, reached, upstream_of
+from streamlog.streams.deployment.parts import Parts
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
 from streamlog.streams.rows.topology import (
     CLOCK,
@@ -50,9 +50,13 @@ from streamlog.streams.rows.topology import (
     Subtopology,
     Topology,
     changelog_topic,
+    children_of,
     handed_on,
+    reached,
     repartition_topic,
     stores_topic,
+    topics_of,
+    upstream_of,
 )
 from streamlog.streams.running.copartitioning import Copartitioning, restore_input_moves
 from streamlog.streams.running.engine import Engine
@@ -168,7 +172,7 @@ def _rebuilt_with_new_inputs(
     while True:
         names = {name for first in names for name in _rebuilt_together(parts, first)}
         joins = [node for node in upstream_of(stores[name][1] for name in names) if node.meets]
-        joined = {str(node.topic) for node in upstream_of(joins) if node.topic in new}
+        joined = set(topics_of(upstream_of(joins))) & new
         readers = {name for name in parts.stores if joined.intersection(parts.stores[name].inputs)}
         if readers <= names:
             return sorted(names), joined
@@ -262,9 +266,10 @@ def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:
 
     That is so for a stream, and for a table that is looked up by a stream or read as a stream of its changes.
     """
-    later = reached([source], lambda node: [child for child in nodes if node in child.parents])
+    children = children_of(nodes)
+    later = reached([source], children.__getitem__)
     tables = {node.store.name for node in later if node.store and node.is_table}
-    return not _only_tables(source, nodes) or any(
+    return not _only_tables(source, children) or any(
         node.store.name in parts.stores
         and tables.intersection(parts.stores[node.store.name].upstream)
         and tables.isdisjoint(parts.tables[node.store.name])
@@ -273,13 +278,12 @@ def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:
     )
 
 
-def _only_tables(node: Node, nodes: set[Node]) -> bool:
+def _only_tables(node: Node, children: Mapping[Node, list[Node]]) -> bool:
     """Return whether a node's records lead only to tables, which need just the latest record of each key."""
     return all(
         child.kind in ("table", "to_table")
-        or (isinstance(child, RepartitionNode) and _only_tables(child, nodes))
-        for child in nodes
-        if node in child.parents
+        or (isinstance(child, RepartitionNode) and _only_tables(child, children))
+        for child in children[node]
     )
 
 
@@ -304,10 +308,12 @@ class PartialTopology(Topology):
         self._whole = program.topology
         before = upstream_of(lasts)
         self.nodes = [node for node in self._whole.nodes if node in before]
-        self.stores = {name: found for name, found in self._whole.stores.items() if found[1] in before}
+        self.stores = {
+            name: (spec, node) for name, (spec, node) in self._whole.stores.items() if node in before
+        }
         topics = set(cluster.topics)
         self._partitions = {
-            node.topic: len(cluster.topic(node.topic)) for node in self._whole.nodes if node.topic in topics
+            topic: len(cluster.topic(topic)) for topic in topics.intersection(self._whole.inputs)
         }
         for name in self._whole.move_names:
             topic = repartition_topic(program.name, name)
@@ -365,10 +371,7 @@ def _pending_repartitioned(
     The recomputed store includes those records, so the application must skip them. Raise IllegalStateError if
     other steps still need them.
     """
-
-    def children(node: Node) -> list[Node]:
-        return [other for other in program.topology.nodes if node in other.parents]
-
+    children = children_of(program.topology.nodes).__getitem__
     passed: Offsets = {}
     for move in part.nodes:
         topic = repartition_topic(program.name, move.name) if isinstance(move, RepartitionNode) else ""
@@ -380,10 +383,9 @@ def _pending_repartitioned(
             if partition.high_watermark > committed.get(TopicPartition(topic, partition.number), 0)
         }
         # A sink after a rebuilt store only loses updates. Any other step would lose the records.
-        others = reached([move], children) - set(part.nodes) - reached(lasts, children)
-        others |= {node for node in reached([move], children) if node.store and node in part.nodes} - set(
-            lasts
-        )
+        later = reached([move], children)
+        others = later - set(part.nodes) - reached(lasts, children)
+        others |= {node for node in later if node.store and node in part.nodes} - set(lasts)
         others = {node for node in others if node.store is None or node.store.source_topic is None}
         if waiting and others and count_records(cluster, topic, committed):
             raise IllegalStateError(

@@ -38,8 +38,7 @@ RECORD_BYTES_MAX: Final = 32 * 1024 * 1024
 
 def input_topics(program: Program) -> list[str]:
     """Return the topics that an application reads, other than its internal topics."""
-    sources = [node.topic for node in program.topology.nodes if node.topic is not None]
-    return list(dict.fromkeys([*sources, *(table.topic for table in program.global_tables)]))
+    return list(dict.fromkeys([*program.topology.inputs, *(table.topic for table in program.global_tables)]))
 
 
 def input_formats(program: Program) -> dict[str, Format]:

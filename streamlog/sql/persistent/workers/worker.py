@@ -24,7 +24,7 @@ from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.query_group import polling
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.rows.topology import repartition_topic
-from streamlog.streams.running.main_loop import opened, release_results, step, topics_read
+from streamlog.streams.running.main_loop import opened, release_results, step
 from streamlog.streams.running.run_state import give_back
 
 if TYPE_CHECKING:
@@ -87,7 +87,7 @@ class QueryWorker(Hooks):
         self._unpublished = HEALTHY
         self._published_ms = self._runtime.clock.monotonic_ms()
         self._publishing = new_lock()
-        inputs = sorted(topics_read(app.program))
+        inputs = sorted(app.program.topology.inputs)
         self.faults: QueryFaults = QueryFaults(app.cluster, entry, inputs, self._count)
 
     @property
