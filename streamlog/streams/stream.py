@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, Ty
 from streamlog.client.suggestions import unknown_argument
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.arguments import described
+from streamlog.streams.rows.arguments import Buffering, described
 from streamlog.streams.rows.batch import RowBatch, merged
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
@@ -457,19 +457,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         Raises:
             ConfigError: An argument does not apply to this kind of join.
         """
-        return self._joined(
-            "join",
-            other,
-            function if on is None else on,
-            value,
-            key,
-            where,
-            within,
-            before,
-            after,
-            grace,
-            store,
-        )
+        buffering = Buffering(within, before, after, grace, store)
+        return self._joined("join", other, function if on is None else on, value, key, where, buffering)
 
     def left_join(
         self,
@@ -491,19 +480,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         With a table they are emitted immediately. With a stream they are emitted when their join window
         closes.
         """
-        return self._joined(
-            "left_join",
-            other,
-            function if on is None else on,
-            value,
-            key,
-            where,
-            within,
-            before,
-            after,
-            grace,
-            store,
-        )
+        buffering = Buffering(within, before, after, grace, store)
+        return self._joined("left_join", other, function if on is None else on, value, key, where, buffering)
 
     def outer_join(
         self,
@@ -523,18 +501,9 @@ class Stream(SuggestsNames, Generic[K, V]):
 
         They are emitted when their join window closes, with None for the missing side.
         """
+        buffering = Buffering(within, before, after, grace, store)
         return self._joined(
-            "outer_join",
-            other,
-            function if on is None else on,
-            value,
-            None,
-            where,
-            within,
-            before,
-            after,
-            grace,
-            store,
+            "outer_join", other, function if on is None else on, value, None, where, buffering
         )
 
     def _joined(
@@ -545,7 +514,7 @@ class Stream(SuggestsNames, Generic[K, V]):
         value: object,
         key: Selector | None,
         where: object,
-        *rest: Any,
+        buffering: Buffering,
     ) -> Stream[K, Any]:
         kind = getattr(other, "kind", None)
         if kind == "global table" and where is not None:
@@ -572,8 +541,8 @@ class Stream(SuggestsNames, Generic[K, V]):
             from streamlog.streams.steps.joins.stream_join import join_streams
 
             left, right = aligned(self, other)
-            return guarded(join_streams(left, word, right, function, value, *rest, where=where), left, right)
-        if kind != "table" or word == "outer_join" or any(option is not None for option in rest):
+            return guarded(join_streams(left, word, right, function, value, where, buffering), left, right)
+        if kind != "table" or word == "outer_join" or any(option is not None for option in buffering):
             raise ConfigError(
                 f"{word}({other!r:.80}): expected a stream and a time limit such as within='15m', or, "
                 "for join and left_join, a table without within, before, after, grace or store",

@@ -2,8 +2,20 @@
 
 from __future__ import annotations
 
+from typing import NamedTuple
+
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Format
+
+
+class Buffering(NamedTuple):
+    """The arguments of `Stream.join` that apply only to a join of two streams."""
+
+    within: object
+    before: object
+    after: object
+    grace: object
+    store: str | None
 
 
 def described(**arguments: object) -> str:

@@ -29,7 +29,7 @@ from streamlog.client.cancellation import check_cancelled
 from streamlog.config.durations import duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.record import Headers
-from streamlog.streams.rows.arguments import described
+from streamlog.streams.rows.arguments import Buffering, described
 from streamlog.streams.rows.batch import RowBatch, has_none, joined
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.rows.topology import EACH, VALUES, Node, Operate, StoreSpec
@@ -398,15 +398,11 @@ def join_streams(
     right: AnyStream,
     function: object,
     value: object,
-    within: object,
-    before: object,
-    after: object,
-    grace: object,
-    store: str | None,
-    *,
     where: object,
+    buffering: Buffering,
 ) -> AnyStream:
     """Add a `join`, `left_join` or `outer_join` of two streams to the topology, as `word` specifies."""
+    within, before, after, grace, store = buffering
     joiner = checked_joiner(function, word)
     condition = checked_condition(where)
     span_ms = _span_ms(word, within, before, after)
