@@ -25,7 +25,7 @@ RESTART_DELAY_MS: Final = 1_000
 """The delay before a worker is restarted."""
 
 
-class Worker:
+class WorkerProcess:
     """A worker process that is restarted until it exits successfully or `stop` is called."""
 
     def __init__(
@@ -82,7 +82,7 @@ def run_workers(found: Sequence[Streams], count: int, arguments: Sequence[str], 
         "PYTHONPATH": os.pathsep.join(filter(None, [package_parent, os.environ.get("PYTHONPATH", "")])),
     }
     command = [sys.executable, "-m", "streamlog", *arguments]
-    workers = [Worker(number, command, environment, terminal) for number in range(1, count + 1)]
+    workers = [WorkerProcess(number, command, environment, terminal) for number in range(1, count + 1)]
     runtime = ThreadedRuntime()
     supervisors = [runtime.spawn("streamlog-worker", worker.supervise) for worker in workers]
     try:

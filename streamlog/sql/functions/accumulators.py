@@ -24,7 +24,7 @@ from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
-from streamlog.streams.rows.group_reduce import COUNT, SUM, fold_groups
+from streamlog.streams.rows.group_reduce import COUNT, SUM, reduce_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
@@ -189,10 +189,10 @@ class CountValues(Aggregate):
         return len(values)
 
     def gather_all(self, groups: list[int], count: int, column: Column) -> list[Partial]:
-        return fold_groups(COUNT, groups, count, column)
+        return reduce_groups(COUNT, groups, count, column)
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
-        return fold_groups(SUM, groups, count, partials)
+        return reduce_groups(SUM, groups, count, partials)
 
     def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
         pairs = zip(states, partials, strict=True)

@@ -1,7 +1,7 @@
 """Reduce columns by group, with the C extension if it is available.
 
     keys     a  b  a        number_keys    0  1  0
-    column   5  7  1        fold_groups    6  7        with SUM
+    column   5  7  1        reduce_groups  6  7        with SUM
 
 Keys are hashed once, and each aggregate then finds its groups by index.
 """
@@ -15,11 +15,11 @@ from streamlog._native import speedups
 from streamlog.streams.rows.typedefs import Value
 
 COUNT, SUM, MIN, MAX, LISTS = range(5)
-"""The operations of `fold_groups`."""
+"""The operations of `reduce_groups`."""
 _REDUCERS: Final[tuple[Callable[[list[Any]], Any], ...]] = (len, sum, min, max)
 
 _number_keys = getattr(speedups, "number_keys", None)
-_fold_groups = getattr(speedups, "fold_groups", None)
+_reduce_groups = getattr(speedups, "fold_groups", None)
 
 
 def number_keys(numbers: dict[Any, int], keys: Sequence[object]) -> list[int]:
@@ -33,7 +33,7 @@ def number_keys(numbers: dict[Any, int], keys: Sequence[object]) -> list[int]:
     return list(map(numbers.__getitem__, keys))
 
 
-def fold_groups(operation: int, groups: Sequence[int], count: int, column: Sequence[Value]) -> list[Value]:
+def reduce_groups(operation: int, groups: Sequence[int], count: int, column: Sequence[Value]) -> list[Value]:
     """Reduce the values of each group, in order.
 
     Args:
@@ -46,7 +46,7 @@ def fold_groups(operation: int, groups: Sequence[int], count: int, column: Seque
         The result of each group, or None for a group without values.
     """
     results: list[Any] | None = (
-        None if _fold_groups is None else _fold_groups(operation, groups, count, column)
+        None if _reduce_groups is None else _reduce_groups(operation, groups, count, column)
     )
     if results is not None:
         return results

@@ -44,7 +44,7 @@ from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk import Disks
 from streamlog.streams.tasks.intake import TakenRecords
 from streamlog.streams.tasks.output_buffer import combined
-from streamlog.streams.tasks.progress import Progress
+from streamlog.streams.tasks.progress import TimeProgress
 from streamlog.streams.tasks.purge import TopicPurger
 from streamlog.streams.tasks.restoration import restore
 from streamlog.streams.tasks.task import OutputRecords, Task, written
@@ -171,7 +171,7 @@ class Engine:
     def _open(self) -> None:
         program, cluster = self.program, self.cluster
         self._committed: dict[TopicPartition, int] = {}
-        self._positions: dict[TopicPartition, tuple[int, Progress]] = {}
+        self._positions: dict[TopicPartition, tuple[int, TimeProgress]] = {}
         """The offsets and progress of the tracked partitions, as of the last call to `step`."""
         self._globals = GlobalTables(cluster, program.global_tables, self.faults)
         self._reader = InputReader(
@@ -455,7 +455,7 @@ class Engine:
         return True in due
 
     def _assign(
-        self, added: Mapping[TopicPartition, Progress], first_offsets: Mapping[TopicPartition, int]
+        self, added: Mapping[TopicPartition, TimeProgress], first_offsets: Mapping[TopicPartition, int]
     ) -> None:
         """Drop the tasks of partitions that were revoked, and restore those of partitions that were added.
 
@@ -472,7 +472,7 @@ class Engine:
         for gone in self.tasks.keys() - wanted:
             for fold in self.tasks.pop(gone).folds.values():
                 self._checkpoints.save(fold)
-        inputs: dict[tuple[int, int], dict[str, Progress]] = {}
+        inputs: dict[tuple[int, int], dict[str, TimeProgress]] = {}
         for tp, progress in added.items():
             inputs.setdefault((readers[tp.topic].number, tp.partition), {})[tp.topic] = progress
         for key in sorted(inputs):

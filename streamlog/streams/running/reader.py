@@ -19,7 +19,7 @@ from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import reads_values
 from streamlog.streams.running.batch_size import ReadAhead
 from streamlog.streams.tasks.intake import PartitionBuffer
-from streamlog.streams.tasks.progress import Progress, decode_progress
+from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.purge import AgeWatch
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 
@@ -36,7 +36,7 @@ FEED_POLLS: Final = 25
 """`feed` gives up after this many empty polls."""
 FETCH_WAIT_MS: Final = 50
 """On Kafka, a partition that is resumed is not read until the pending fetch for the others returns."""
-Assigned = Callable[[Mapping[TopicPartition, Progress], Mapping[TopicPartition, int]], None]
+Assigned = Callable[[Mapping[TopicPartition, TimeProgress], Mapping[TopicPartition, int]], None]
 
 
 class InputReader:
@@ -146,11 +146,13 @@ class InputReader:
         """Return the assigned partitions that have not been read up to the given offsets."""
         return {tp for tp, end in ends.items() if tp in self.buffers and self.consumer.position(tp) < end}
 
-    def committed(self, partitions: Iterable[TopicPartition]) -> dict[TopicPartition, tuple[int, Progress]]:
+    def committed(
+        self, partitions: Iterable[TopicPartition]
+    ) -> dict[TopicPartition, tuple[int, TimeProgress]]:
         """Return the committed offset and progress of partitions, which need not be assigned."""
         wanted, timing = list(partitions), self._timing
         found = committed_with_metadata(self._group, wanted) if wanted else {}
-        result = dict.fromkeys(wanted, (0, Progress()))
+        result = dict.fromkeys(wanted, (0, TimeProgress()))
         for tp, committed in found.items():
             uses_record_time = tp.topic not in timing.rules and tp.topic not in timing.moves
             result[tp] = committed.offset, decode_progress(committed.metadata, uses_record_time)
@@ -273,7 +275,7 @@ class InputReader:
         ).commits.lost.clear()  # their records were discarded, so the next commit is safe
         added = assignment - self.buffers.keys()
         committed = self.committed(tp for tp in added if timing.readers[tp.topic] in timing.tracked)
-        progress = {tp: committed[tp][1] if tp in committed else Progress() for tp in added}
+        progress = {tp: committed[tp][1] if tp in committed else TimeProgress() for tp in added}
         for tp in sorted(added):
             self.buffers[tp] = (ReorderBuffer if tp.topic in timing.ordered else PartitionBuffer)(
                 progress[tp]

@@ -16,7 +16,7 @@ from streamlog.record import TopicPartition
 from streamlog.streams.running.writers import Writers, high_watermarks
 from streamlog.streams.tasks.input_delay import InputDelay
 from streamlog.streams.tasks.intake import Frontier, PartitionBuffer, TakenRecords, take_all, take_in_order
-from streamlog.streams.tasks.progress import Progress, Route, SavedTime
+from streamlog.streams.tasks.progress import Route, SavedTime, TimeProgress
 from streamlog.streams.tasks.reorder_buffer import ReorderBuffer
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import PartitionState, Upstream, Watermark, WatermarkInput
@@ -74,7 +74,7 @@ class Scheduler:
         self._writers.close()
 
     def _published_routes(self) -> dict[str, dict[str, Route]]:
-        """Return `Progress.routes` for each topic that is read, if other applications follow this one."""
+        """Return `TimeProgress.routes` for each topic that is read, if other applications follow this one."""
         timing = self._timing
         lineages = {topic: lineage for topic, lineage in self._senders.items() if topic in timing.watermarked}
         return {
@@ -143,16 +143,16 @@ class Scheduler:
         partitions = [TopicPartition(topic, task.partition) for topic in task.plan.sources]
         return [tp for tp in partitions if tp in self._reader.buffers]
 
-    def progress(self, tasks: Tasks) -> dict[TopicPartition, Progress]:
+    def progress(self, tasks: Tasks) -> dict[TopicPartition, TimeProgress]:
         """Return the progress to commit for each assigned partition that is tracked."""
-        found: dict[TopicPartition, Progress] = {}
+        found: dict[TopicPartition, TimeProgress] = {}
         for task in tasks.values():
             if task.plan in self._timing.tracked:
                 clocks = task.time.saved()
                 found |= {tp: self._progress(tp, clocks) for tp in self.partitions_of(task)}
         return found
 
-    def _progress(self, tp: TopicPartition, clocks: dict[str, SavedTime]) -> Progress:
+    def _progress(self, tp: TopicPartition, clocks: dict[str, SavedTime]) -> TimeProgress:
         buffer = self._reader.buffers[tp]
         # Out of order, the timestamps in a repartition topic say nothing about the records that follow.
         is_unsorted = tp.topic in self._timing.moves and tp.topic not in self._timing.ordered
@@ -161,7 +161,7 @@ class Scheduler:
         if done:
             passed = max(0, self._reader.consumer.position(tp) - self._reader.offset(tp) - len(buffer))
         routes = self._routes.get(tp.topic)
-        return Progress(
+        return TimeProgress(
             buffer.time_ms, bound_ms, buffer.active_ms, buffer.watermark_ms, done, clocks, passed, routes
         )
 

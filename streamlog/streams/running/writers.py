@@ -17,7 +17,7 @@ from streamlog.record import TopicPartition
 from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.links import Feed, Links
 from streamlog.streams.rows.time_analysis import Lineage
-from streamlog.streams.tasks.progress import Progress, decode_progress
+from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.stream_time import UNLIMITED
 from streamlog.streams.tasks.watermarks import PartitionState, Upstream, WatermarkInput
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 STALL_MS: Final = 60_000
 """A writer that holds a watermark back for this long without advancing is logged."""
-Committed = Mapping[TopicPartition, tuple[int, Progress]]
+Committed = Mapping[TopicPartition, tuple[int, TimeProgress]]
 
 
 class Writers:
@@ -151,7 +151,7 @@ class Writers:
                 ends |= self._consumer.end_offsets(sources)
         states = {}
         for tp, end in ends.items():
-            offset, progress = committed.get(tp, (0, Progress()))
+            offset, progress = committed.get(tp, (0, TimeProgress()))
             states[tp] = PartitionState(progress, max(0, end - offset - progress.passed))
         return states
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import written_keys
-from streamlog.streams.rows.group_reduce import LISTS, MAX, fold_groups, number_keys
+from streamlog.streams.rows.group_reduce import LISTS, MAX, number_keys, reduce_groups
 from streamlog.streams.rows.topology import Node
 from streamlog.streams.rows.typedefs import Key
 from streamlog.streams.rows.windows import FinalWindows, Share, TimeWindows, share_out
@@ -375,8 +375,8 @@ def _by_window(
         return [(None, rows.newest_ms, columns)]
     numbers: dict[int, int] = {}
     groups = number_keys(numbers, starts)
-    indexes = fold_groups(LISTS, groups, len(numbers), list(range(len(starts))))
-    newest = fold_groups(MAX, groups, len(numbers), rows.timestamps)
+    indexes = reduce_groups(LISTS, groups, len(numbers), list(range(len(starts))))
+    newest = reduce_groups(MAX, groups, len(numbers), rows.timestamps)
     return [
         (start_ms, newest_ms, [list(map(column.__getitem__, some)) for column in columns])
         for start_ms, newest_ms, some in zip(numbers, newest, indexes, strict=True)

@@ -15,7 +15,7 @@ import msgspec
 
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import Format
-from streamlog.streams.rows.group_reduce import LISTS, MAX, fold_groups, number_keys
+from streamlog.streams.rows.group_reduce import LISTS, MAX, number_keys, reduce_groups
 from streamlog.streams.rows.sort_order import SortOrder
 from streamlog.streams.rows.topology import Node, Operate
 from streamlog.streams.rows.typedefs import AggregateState, Value
@@ -76,7 +76,7 @@ class StreamTop(UpdatingStep):
         numbers: dict[Any, int] = {}
         own_numbers = number_keys(numbers, rows.keys)
         groups = list(numbers)
-        ends = fold_groups(MAX, own_numbers, len(groups), deadlines)
+        ends = reduce_groups(MAX, own_numbers, len(groups), deadlines)
         stored_numbers, data, spans = self._stored(groups, ends)
         values = self._format.decode(data) + rows.shown
         chosen = self._chosen(stored_numbers + own_numbers, len(groups), values, len(data))
@@ -127,7 +127,9 @@ class StreamTop(UpdatingStep):
         ranking = self._ranking
         ties = chain(reversed(range(stored, len(values))), range(stored)) if ranking.prefers_later else None
         indexes = ranking.order.indexes(values, ties)
-        ranked: list[list[int]] = fold_groups(LISTS, list(map(numbers.__getitem__, indexes)), count, indexes)
+        ranked: list[list[int]] = reduce_groups(
+            LISTS, list(map(numbers.__getitem__, indexes)), count, indexes
+        )
         if ranking.numbering == ROW_NUMBER:
             for own in compress(ranked, map(ranking.limit.__lt__, map(len, ranked))):
                 del own[ranking.limit :]

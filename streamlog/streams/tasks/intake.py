@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streamlog.columns import Columns, joined
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.batch import running_max
-from streamlog.streams.tasks.progress import Progress
+from streamlog.streams.tasks.progress import TimeProgress
 
 if TYPE_CHECKING:
     from streamlog.streams.rows.event_time import EventTimes
@@ -112,7 +112,7 @@ class PartitionBuffer:
         has_records: Whether any record has been read since the partition was assigned.
     """
 
-    def __init__(self, progress: Progress) -> None:
+    def __init__(self, progress: TimeProgress) -> None:
         self.columns: Columns | None = None
         self.time_ms, self.active_ms = progress.time_ms, progress.active_ms
         self.watermark_ms = progress.watermark_ms

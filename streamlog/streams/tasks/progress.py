@@ -3,7 +3,7 @@
 It is part of the same transaction as the task's output. A restarted task therefore resumes with the same
 stream time, and other processes can derive watermarks from it, without control records in any topic.
 
-Format: a JSON object with the fields of `Progress`, followed by a semicolon. The terminator is needed because
+Format: a JSON object with the fields of `TimeProgress`, followed by a semicolon. The terminator is needed because
 confluent-kafka can return metadata with arbitrary characters appended. A long object is replaced by "z" and
 its zlib-compressed form in Base64.
 
@@ -53,7 +53,7 @@ class Route(msgspec.Struct, frozen=True, array_like=True):
     holds_results: bool = False
 
 
-class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
+class TimeProgress(msgspec.Struct, frozen=True, omit_defaults=True):
     """The progress of one input partition.
 
     Attributes:
@@ -87,10 +87,10 @@ class Progress(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 _encode: Final = msgspec.json.Encoder().encode
-_decode: Final = msgspec.json.Decoder(Progress).decode
+_decode: Final = msgspec.json.Decoder(TimeProgress).decode
 
 
-def decode_progress(metadata: str, uses_record_time: bool) -> Progress:
+def decode_progress(metadata: str, uses_record_time: bool) -> TimeProgress:
     """Parse committed metadata. Metadata of another kind, as after an offset reset, means no progress.
 
     Args:
@@ -99,9 +99,9 @@ def decode_progress(metadata: str, uses_record_time: bool) -> Progress:
             the time in format 1 is not an event time, and is ignored.
     """
     if found := re.match("[0-9]{1,13}", metadata):
-        return Progress(int(found[0]) if uses_record_time else -1)
+        return TimeProgress(int(found[0]) if uses_record_time else -1)
     text = metadata.partition(";")[0]
     try:
         return _decode(zlib.decompress(a2b_base64(text[1:])) if text.startswith("z") else text)
     except (ValueError, zlib.error, msgspec.DecodeError):
-        return Progress()
+        return TimeProgress()

@@ -22,7 +22,7 @@ from streamlog.record import Headers
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.rows.event_time import EventTimes
 from streamlog.streams.tasks.intake import PartitionBuffer, TakenRecords
-from streamlog.streams.tasks.progress import Progress
+from streamlog.streams.tasks.progress import TimeProgress
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
 SORT_TIME: Final = "__streams.order"
@@ -53,7 +53,7 @@ def with_sort_times(
 class ReorderBuffer(PartitionBuffer):
     """The unprocessed records of one partition of a repartition topic, sorted by time."""
 
-    def __init__(self, progress: Progress) -> None:
+    def __init__(self, progress: TimeProgress) -> None:
         super().__init__(progress)
         self._done = list(progress.done)
         self._incoming: Columns | None = None

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streamlog.columns import Columns
 from streamlog.streams.rows.links import OutputClock
 from streamlog.streams.rows.time_analysis import Lineage, Timing
-from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
+from streamlog.streams.tasks.progress import NEVER, SavedTime, TimeProgress
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 from streamlog.streams.tasks.watermarks import Watermark, WatermarkInput, clock_key
 
@@ -87,13 +87,13 @@ class TaskTime:
         """Start tracking a stream time, unless it is tracked already. The name must be stable across runs."""
         return self._tracked.setdefault(clock_key(name), TrackedTime(time, lineage, is_holding))
 
-    def before_restoring(self, inputs: Iterable[Progress]) -> None:
+    def before_restoring(self, inputs: Iterable[TimeProgress]) -> None:
         """Keep the timestamps in the changelogs from advancing any store past its committed stream time."""
         saved = _saved_times(inputs)
         for key, tracked in self._tracked.items():
             tracked.time.limit_ms = saved[key].now_ms if key in saved else UNLIMITED
 
-    def after_restoring(self, inputs: Mapping[str, Progress]) -> None:
+    def after_restoring(self, inputs: Mapping[str, TimeProgress]) -> None:
         """Resume from the committed progress of each input topic."""
         self.input_ms = {topic: progress.time_ms for topic, progress in inputs.items()}
         self.committed_input_ms = dict(self.input_ms)
@@ -188,6 +188,6 @@ def _newest_ms(send: OutputRecords, clock: OutputClock, wall_ms: int) -> int:
     return max(times)
 
 
-def _saved_times(inputs: Iterable[Progress]) -> dict[str, SavedTime]:
+def _saved_times(inputs: Iterable[TimeProgress]) -> dict[str, SavedTime]:
     pairs = [pair for progress in inputs for pair in progress.clocks.items()]
     return dict(sorted(pairs, key=lambda pair: pair[1].now_ms))

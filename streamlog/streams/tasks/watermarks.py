@@ -19,7 +19,7 @@ from zlib import crc32
 
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.time_analysis import Lineage
-from streamlog.streams.tasks.progress import NEVER, Progress, SavedTime
+from streamlog.streams.tasks.progress import NEVER, SavedTime, TimeProgress
 from streamlog.streams.tasks.stream_time import UNLIMITED
 
 HISTORY_STEPS: Final = 16
@@ -91,12 +91,12 @@ class Watermark:
 class PartitionState(NamedTuple):
     """The progress of an input partition, and how many of its offsets are unprocessed."""
 
-    progress: Progress
+    progress: TimeProgress
     lag: int
 
 
 def clock_key(name: str) -> str:
-    """Return the key of a step's stream time in `Progress.clocks`. Offset metadata has little space."""
+    """Return the key of a step's stream time in `TimeProgress.clocks`. Offset metadata has little space."""
     return f"{crc32(name.encode()):x}"
 
 

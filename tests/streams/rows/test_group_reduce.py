@@ -9,14 +9,14 @@ from decimal import Decimal
 import pytest
 
 from streamlog.streams.rows import group_reduce
-from streamlog.streams.rows.group_reduce import COUNT, LISTS, MAX, MIN, SUM, fold_groups, number_keys
+from streamlog.streams.rows.group_reduce import COUNT, LISTS, MAX, MIN, SUM, number_keys, reduce_groups
 
 
 @pytest.fixture(autouse=True, params=["default", "python"])
 def implementation(request, monkeypatch):
     if request.param == "python":
         monkeypatch.setattr(group_reduce, "_number_keys", None)
-        monkeypatch.setattr(group_reduce, "_fold_groups", None)
+        monkeypatch.setattr(group_reduce, "_reduce_groups", None)
 
 
 def test_keys_are_numbered_in_order_of_appearance_across_calls():
@@ -43,7 +43,7 @@ def test_each_group_is_reduced_in_order_without_none(operation, reduce, choices)
         for group in range(41)
     ]
     expected = [reduce(values) if values else None for values in lists]
-    assert repr(fold_groups(operation, groups, 41, column)) == repr(expected)
+    assert repr(reduce_groups(operation, groups, 41, column)) == repr(expected)
 
 
 @pytest.mark.parametrize("operation", [SUM, MIN, MAX])
@@ -51,10 +51,10 @@ def test_an_error_propagates_and_leaks_no_reference(operation):
     value = 2**80
     before = sys.getrefcount(value)
     with pytest.raises(TypeError):
-        fold_groups(operation, [1, 0, 0], 2, [value, value, "text"])
+        reduce_groups(operation, [1, 0, 0], 2, [value, value, "text"])
     assert sys.getrefcount(value) == before
 
 
 def test_a_group_number_out_of_range_is_an_error():
     with pytest.raises(IndexError):
-        fold_groups(COUNT, [2], 2, [1])
+        reduce_groups(COUNT, [2], 2, [1])

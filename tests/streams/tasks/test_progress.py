@@ -5,25 +5,25 @@ import pytest
 import streamlog
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.tasks.progress import Progress, SavedTime, decode_progress
+from streamlog.streams.tasks.progress import SavedTime, TimeProgress, decode_progress
 
 
 @pytest.mark.parametrize("suffix", ["", "}", "7", ";x"])
 def test_characters_appended_to_the_metadata_are_ignored(suffix):
-    progress = Progress(5, 6, 7, 8, ((1, 2, 3),), {"ab": SavedTime(4)})
+    progress = TimeProgress(5, 6, 7, 8, ((1, 2, 3),), {"ab": SavedTime(4)})
     assert decode_progress(progress.encode() + suffix, True) == progress
-    assert decode_progress("1700000000000" + suffix, True) == Progress(1_700_000_000_000)
+    assert decode_progress("1700000000000" + suffix, True) == TimeProgress(1_700_000_000_000)
 
 
 @pytest.mark.parametrize("metadata", ["", "reset by hand", "1700000000000"])
 def test_other_metadata_means_no_progress(metadata):
-    assert decode_progress(metadata, False) == Progress()
+    assert decode_progress(metadata, False) == TimeProgress()
 
 
 def test_progress_is_read_unchanged_through_librdkafka():
     pytest.importorskip("confluent_kafka", reason="needs the extra `kafka`")
     expected = {
-        TopicPartition("t", n): Progress(done=((1, 2, 3),) * (n // 12), time_ms=10 ** (n % 12))
+        TopicPartition("t", n): TimeProgress(done=((1, 2, 3),) * (n // 12), time_ms=10 ** (n % 12))
         for n in range(60)
     }
     with streamlog.open(":memory:") as served, served.listen() as listener:
@@ -38,7 +38,7 @@ def test_progress_is_read_unchanged_through_librdkafka():
 
 def test_progress_of_many_stores_fits_into_offset_metadata():
     at_ms = 1_700_000_000_000
-    progress = Progress(
+    progress = TimeProgress(
         clocks={
             f"{number * 2_654_435_761 % 2**32:x}": SavedTime(at_ms, at_ms, at_ms) for number in range(200)
         }

@@ -10,7 +10,7 @@ from typing import Any
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.expressions import ColumnFunction, Selector
-from streamlog.streams.rows.group_reduce import LISTS, fold_groups
+from streamlog.streams.rows.group_reduce import LISTS, reduce_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 
 Partials = dict[Any, Partial]
@@ -73,14 +73,15 @@ class Aggregate:
             return list(map(partials.get, range(count)))
         gather = self.gather
         return [
-            None if values is None else gather(values) for values in fold_groups(LISTS, groups, count, column)
+            None if values is None else gather(values)
+            for values in reduce_groups(LISTS, groups, count, column)
         ]
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Any]:
         """Combine the partials of each group in order. The arguments are like those of `gather_all`."""
         return [
             None if some is None else some[0] if len(some) == 1 else self._all_combined(some)
-            for some in fold_groups(LISTS, groups, count, partials)
+            for some in reduce_groups(LISTS, groups, count, partials)
         ]
 
     def _all_combined(self, partials: list[Partial]) -> Partial:

@@ -17,11 +17,11 @@ from streamlog.streams.rows.formats import Bytes, Format, json_column, numbers_f
 from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.functions import (
+    _AggregateWith,
     _Average,
     _Collect,
     _Count,
     _CountDistinct,
-    _Fold,
     _Min,
     _Reduce,
     _Sum,
@@ -132,7 +132,7 @@ class Aggregates:
             and not isinstance(part, (OfMembers, _CountDistinct))
         ]
         self.state_format: Final = (
-            format if single in typed and type(single) not in (_Collect, _Fold) else None
+            format if single in typed and type(single) not in (_Collect, _AggregateWith) else None
         )
         """The input's format, if the state is a value of its declared type."""
         self.sent_typed = {part for part in typed if self.state_format or isinstance(part, _Reduce)}

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
 from decimal import Context, Decimal, getcontext, localcontext
-from functools import reduce as fold
 from typing import Any
 from uuid import UUID
 
@@ -16,7 +16,7 @@ from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.copies import copied
 from streamlog.streams.rows.expressions import Selector, col
-from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, fold_groups
+from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, reduce_groups
 from streamlog.streams.rows.number_column import ComparedColumn, NumberColumn
 from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
@@ -52,12 +52,12 @@ def _minus(first: Value, other: Value) -> Value:
 
 def _total(values: list[Value]) -> Value:
     total: Value = sum(values)
-    return fold(EXACT.add, values, Decimal(0)) if type(total) is Decimal else total
+    return functools.reduce(EXACT.add, values, Decimal(0)) if type(total) is Decimal else total
 
 
 def _totals(groups: list[int], count: int, column: Sequence[Value]) -> list[Value]:
     with localcontext(EXACT):
-        return fold_groups(SUM, groups, count, column)
+        return reduce_groups(SUM, groups, count, column)
 
 
 class _Count(Aggregate):
@@ -68,7 +68,7 @@ class _Count(Aggregate):
         return len(values)
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        return fold_groups(COUNT, groups, count, column)
+        return reduce_groups(COUNT, groups, count, column)
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
@@ -126,7 +126,7 @@ class _Min(Aggregate):
         return self.choose(values)
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        return fold_groups(self.operation, groups, count, column)
+        return reduce_groups(self.operation, groups, count, column)
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
@@ -164,7 +164,7 @@ class _Average(Aggregate):
         return [_total(values), len(values)]
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        sums, counts = _totals(groups, count, column), fold_groups(COUNT, groups, count, column)
+        sums, counts = _totals(groups, count, column), reduce_groups(COUNT, groups, count, column)
         return [None if size is None else [total, size] for total, size in zip(sums, counts, strict=True)]
 
     def join(self, state: list[Any] | None, partial: list[Any]) -> list[Any]:
@@ -289,7 +289,7 @@ class _Reduce(Aggregate):
             state, partial = partial[0], partial[1:]
         elif state is None:
             state = self._initial()  # type: ignore[misc]
-        return self._checked(fold(self._add, self._values(partial), copied(state)))
+        return self._checked(functools.reduce(self._add, self._values(partial), copied(state)))
 
     def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
         return self._checked((self._merge or self._add)(copied(state), copied(later)))
@@ -301,7 +301,7 @@ class _Reduce(Aggregate):
     def remove(self, state: AggregateState, partial: list[Value]) -> AggregateState:
         if self._subtract is None:
             return super().remove(state, partial)
-        return self._checked(fold(self._subtract, self._values(partial), copied(state)))
+        return self._checked(functools.reduce(self._subtract, self._values(partial), copied(state)))
 
     def _checked(self, state: AggregateState) -> AggregateState:
         if state is None:
@@ -311,7 +311,7 @@ class _Reduce(Aggregate):
         return state
 
 
-class _Fold(_Reduce):
+class _AggregateWith(_Reduce):
     name = "aggregate_with"
 
     def merge(self, state: AggregateState, later: AggregateState) -> AggregateState:
@@ -444,4 +444,4 @@ def aggregate_with(
             value=repr(initial)[:80],
             allowed="a function without arguments",
         )
-    return _Fold(add, subtract, initial, of, merge)
+    return _AggregateWith(add, subtract, initial, of, merge)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog._native import speedups
 from streamlog.streams.rows.batch import types_in
-from streamlog.streams.rows.group_reduce import LISTS, fold_groups
+from streamlog.streams.rows.group_reduce import LISTS, reduce_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.sorted_values import Rank, SortedValues
@@ -136,7 +136,7 @@ class OfMembers(Aggregate):
         return True
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
-        return fold_groups(LISTS, groups, count, column)
+        return reduce_groups(LISTS, groups, count, column)
 
     def updated(
         self,

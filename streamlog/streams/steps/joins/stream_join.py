@@ -113,13 +113,13 @@ class StreamJoin:
         self._buffer: JoinBuffer = task.store(node.store)
         self._task, self._node, self._sides = task, node, sides
         self._joiner, self._condition = joiner, condition
-        self._new_search, self._fold, self._restored_offset = new_search, node.store.name, -1
+        self._new_search, self._store_name, self._restored_offset = new_search, node.store.name, -1
         self._searched: SearchedKeys | None = None
 
     def __call__(self, left: RowBatch | None, right: RowBatch | None) -> RowBatch | None:
         buffer = self._buffer
         if self._new_search is not None:
-            restored_offset = self._task.folds[self._fold].until_offset
+            restored_offset = self._task.folds[self._store_name].until_offset
             if self._searched is None or restored_offset != self._restored_offset:
                 self._searched, self._restored_offset = (
                     SearchedKeys(buffer, self._new_search),
