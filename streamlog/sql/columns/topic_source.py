@@ -48,7 +48,7 @@ from streamlog.sql.formats.sample_warnings import SampleWarnings
 from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlType
-from streamlog.sql.semantics import FIRST_SEMANTICS, SEMANTICS
+from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.expressions import col
@@ -115,7 +115,7 @@ class TopicSource:
         layout: TopicLayout | None = None,
         remembered: Found | None = None,
         *,
-        semantics: int | None = None,
+        semantics: Semantics | None = None,
         event_time: EventTime | None = None,
         cluster: Cluster | None = None,
         value_version: int | None = None,
@@ -130,7 +130,7 @@ class TopicSource:
             layout: The declared schema, or None to infer it from the records.
             remembered: The schema that was inferred when the query was created. Its columns stay the same
                 regardless of the records added or deleted since.
-            semantics: The version of the rules for a stored query, or None for a new one.
+            semantics: The rules of a stored query, or None for a new one.
             event_time: The column that replaces the timestamps of the records.
             cluster: The cluster whose schema registry may determine the columns, and that reports added partitions.
         """
@@ -168,7 +168,8 @@ class TopicSource:
             name: type for name, type in layout.values.columns.items() if not self._is_hidden(name)
         }
         regular = {**self._in_keys, **{name: type for name, (_, type) in layout.headers.items()}}
-        hidden = [] if self.semantics == FIRST_SEMANTICS else filter(self._is_hidden, layout.values.columns)
+        columns_win = self.semantics.columns_hide_pseudo_columns
+        hidden = filter(self._is_hidden, layout.values.columns) if columns_win else []
         self._renamed = {
             f"{field}_field": field for field in hidden if f"{field}_field" not in self._in_values
         }
@@ -176,7 +177,7 @@ class TopicSource:
             name: layout.values.columns[original] for name, original in self._renamed.items()
         }
         taken = set(regular)
-        if self.semantics != FIRST_SEMANTICS:
+        if columns_win:
             lower = {name.lower() for name in regular}
             taken |= lower if self.is_declared else lower.intersection(OVERRIDABLE)
         self._pseudo = {name: type for name, type in OF_RECORDS.items() if name not in taken}
@@ -188,7 +189,7 @@ class TopicSource:
         """Return whether a pseudo-column takes precedence over a field of the same name."""
         if self.is_declared or field not in OF_RECORDS:
             return False
-        if self.semantics == FIRST_SEMANTICS:
+        if not self.semantics.columns_hide_pseudo_columns:
             return field not in ("rowkey", "rowvalue")
         return field not in OVERRIDABLE
 

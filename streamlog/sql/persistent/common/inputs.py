@@ -27,7 +27,7 @@ from streamlog.sql.persistent.catalogue.keys import KeyLayout, stored
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.common.flows import RowFlow
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
-from streamlog.sql.semantics import FIRST_SEMANTICS
+from streamlog.sql.semantics import Semantics
 from streamlog.sql.typedefs import Block, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
@@ -157,7 +157,7 @@ def with_key_checks(
     ]
 
 
-def event_time_of(known: Declaration, query: syntax.Query, semantics: int) -> EventTime | None:
+def event_time_of(known: Declaration, query: syntax.Query, semantics: Semantics) -> EventTime | None:
     """Return the column from which a query reads the event time of a source, or None for the timestamp."""
     if known.event_time is not None or known.columns is None:
         return known.event_time
@@ -165,7 +165,7 @@ def event_time_of(known: Declaration, query: syntax.Query, semantics: int) -> Ev
         isinstance(part, syntax.Window) or (isinstance(part, syntax.Join) and part.before_ms is not None)
         for part in parts_of(query)
     )
-    if not needs_time or known.kind == "TABLE" or semantics == FIRST_SEMANTICS:
+    if not needs_time or known.kind == "TABLE" or not semantics.windows_use_rowtime_column:
         return None
     # The windows of a pull query use whichever column is called rowtime.
     return next((EventTime(column) for column in known.order if column.lower() == "rowtime"), None)
