@@ -26,6 +26,7 @@ from streamlog.errors import (
     IllegalStateError,
 )
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -203,7 +204,8 @@ class ConsumerGroup:
 
         Processing is at-least-once and ordered within each partition. It continues until `stop()` is called,
         an error occurs or the task is cancelled. Cancellation also cancels the running handlers. In each
-        case, finished records are committed and the members leave the group.
+        case, finished records are committed and the members leave the group. SIGTERM lets the running handlers
+        finish, and then raises SystemExit from the event loop.
 
         Args:
             handler: A coroutine function that is called with each record. A plain function also works, but
@@ -242,16 +244,20 @@ class ConsumerGroup:
         run = TaskRun(self._blocking, handler, workers, policy)
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
-        self._run = run
+        async with task_ended_by_sigterm(run.stop):
+            await self._execute(run, {**options, "stop_at_end": stop_at_end})
+        return run.recorder.report()
+
+    async def _execute(self, run: TaskRun, options: Mapping[str, Any]) -> None:
+        self._run, dead_letters = run, run.policy.dead_letters
         try:
             with stoppable(run):
                 if dead_letters is not None:
                     run.letters = await self._workers.call(
                         prepare_outputs, self._blocking, None, dead_letters
                     )
-                members = run.member_options({**options, "stop_at_end": stop_at_end})
                 await run.run(
-                    [self.consumer(**own) for own in members],
+                    [self.consumer(**own) for own in run.member_options(options)],
                     lambda member: _Worker(run, member, self._workers).work(),
                 )
         finally:
@@ -259,7 +265,6 @@ class ConsumerGroup:
             run.log.flush()
             if run.letters is not None:
                 await self._workers.call(run.letters.close)
-        return run.recorder.report()
 
     def report(self) -> Report:
         """Report the performance of the current or most recent `run` or `process` with this object.

@@ -19,11 +19,13 @@ from contextvars import copy_context
 from functools import partial
 from typing import Any
 
+from streamlog.runtime.signals import task_ended_by_sigterm
+
 
 async def in_thread(
     spawn: Callable[[str, Callable[[], None]], object], run: Callable[[], object], stop: Callable[[], None]
 ) -> None:
-    """Call the blocking `run` in a new thread and wait for it. On cancellation, `stop` it and wait.
+    """Call the blocking `run` in a new thread and wait for it. On cancellation or SIGTERM, `stop` it and wait.
 
     `spawn(name, function)` starts the thread.
     """
@@ -45,15 +47,16 @@ async def in_thread(
             error = failure
         loop.call_soon_threadsafe(report, error)
 
-    spawn("streamlog-aio-process", partial(copy_context().run, work))
-    try:
-        await asyncio.shield(ended)
-    except asyncio.CancelledError:
-        stop()
-        await asyncio.wait([ended])
-        if not ended.cancelled():
-            ended.exception()  # discard any error from stopping; the cancellation takes precedence
-        raise
+    async with task_ended_by_sigterm(stop):
+        spawn("streamlog-aio-process", partial(copy_context().run, work))
+        try:
+            await asyncio.shield(ended)
+        except asyncio.CancelledError:
+            stop()
+            await asyncio.wait([ended])
+            if not ended.cancelled():
+                ended.exception()  # discard any error from stopping; the cancellation takes precedence
+            raise
 
 
 def in_loop(function: Any) -> Any:

@@ -22,6 +22,7 @@ from streamlog.client.queues.share_group import (
 )
 from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.record_serdes import needs_record
+from streamlog.runtime.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -132,27 +133,30 @@ class ShareGroup:
 
         `handler` and `on_error` may be coroutine functions. Plain functions block the event loop while they
         run. Cancellation also cancels the running handlers, whose jobs return to the group without counting
-        an attempt.
+        an attempt. SIGTERM lets them finish, and then raises SystemExit from the event loop.
 
         Returns:
             The throughput and latency of the run.
         """
         policy = queue_policy(on_error, retries, backoff, dead_letters)
         run = TaskRun(cast(Any, self._blocking), cast(Any, handler), workers, policy)
-        options["stop_at_end"] = stop_at_end
+        async with task_ended_by_sigterm(run.stop):
+            await self._execute(run, {**options, "stop_at_end": stop_at_end})
+        return run.recorder.report()
+
+    async def _execute(self, run: TaskRun, options: dict[str, Any]) -> None:
         with stoppable(run):
             make, take_turns = await self._call(
-                lambda group: (prepare_run(group, policy, options), members_take_turns(group))
+                lambda group: (prepare_run(group, run.policy, options), members_take_turns(group))
             )
             keeper, turn = LockKeeper(self._blocking._backend.runtime), asyncio.Lock() if take_turns else None
-            members = [self._member(consumer_config_of(self._blocking), make) for _ in range(workers)]
+            members = [self._member(consumer_config_of(self._blocking), make) for _ in range(run.workers)]
             try:
                 await run.run(members, lambda member: _Worker(run, member._calls, keeper, turn).work())
             finally:
                 run.log.flush()
                 # The cluster's own threads have ended if it was closed during the run.
                 await asyncio.shield(self._workers.loop.run_in_executor(None, keeper.stop))
-        return run.recorder.report()
 
     def report(self) -> Report:
         """Report the performance of the current or most recent `run` with this object."""

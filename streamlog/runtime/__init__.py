@@ -16,6 +16,7 @@ defeats any lock order. Calls that are allowed there use `holds_lock` to avoid w
 
 from __future__ import annotations
 
+import _thread
 import gc
 import os
 import sys
@@ -203,6 +204,11 @@ def call_in_thread(runtime: Runtime, call: Callable[[], object]) -> Task:
             Logger().log(ERROR, "close() from a finalizer or signal handler failed: %s", error)
 
     return runtime.spawn("streamlog-closer", run)
+
+
+def start_bare_thread(run: Callable[[], None]) -> None:
+    """Start a daemon thread without taking a lock or waiting, so that a signal handler can do it."""
+    _thread.start_new_thread(run, ())
 
 
 class ThreadWaiter:

@@ -10,6 +10,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.group_offsets import GroupOffsets
@@ -87,8 +88,7 @@ class HandlerGroup:
 
         Any thread may call this. Records that are being handled are completed and committed.
 
-        Runs that start later are not affected. If a signal such as SIGTERM can arrive before `run` has
-        started, raise an exception from the signal handler instead of calling this method.
+        Runs that start later are not affected.
         """
         for run in list(self._runs):
             run.stop()
@@ -354,10 +354,10 @@ class ConsumerGroup(HandlerGroup):
     ) -> Report:
         """Call `handler(record)` for every record, and commit offsets after the records are handled.
 
-        Records are handled at least once, and in order within each partition. Block until `stop()` is called,
-        Ctrl-C is pressed or an error occurs, or, with `stop_at_end`, until all records that existed at the
-        start have been handled. The handler runs in worker threads, with a copy of the caller's context
-        variables.
+        Records are handled at least once, and in order within each partition. Block until `stop()`, Ctrl-C,
+        SIGTERM or an error, or, with `stop_at_end`, until all records that existed at the start have been
+        handled. After a signal, the current records are finished and committed, and KeyboardInterrupt or
+        SystemExit is raised. The handler runs in worker threads, with a copy of the caller's context variables.
 
         Args:
             handler: A function that takes a `Record`. For coroutine functions, use `streamlog.aio`.
@@ -400,7 +400,9 @@ class ConsumerGroup(HandlerGroup):
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:
     """Execute a blocking run."""
-    with stoppable(run):
+    from streamlog.runtime.signals import ended_by_sigterm
+
+    with ended_by_sigterm(run.stop), stoppable(run):
         run.run(prepare_outputs(group, run.to, run.policy.dead_letters))
     return run.report()
 
@@ -415,6 +417,7 @@ def stoppable(run: Run) -> Iterator[None]:
     finally:
         run.group._runs.pop(run, None)
         run.recorder.close()
+        pitfalls.log_totals()
 
 
 def prepare_outputs(group: ConsumerGroup, to: str | None, dead_letters: str | None) -> DeadLetters | None:

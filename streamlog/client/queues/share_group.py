@@ -23,6 +23,7 @@ from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
 from streamlog.errors import ConfigError, DiskFullError, InvalidGroupIdError, ReadOnlyError, StoreFullError
+from streamlog.runtime.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
@@ -241,8 +242,8 @@ class ShareGroup(HandlerGroup):
         """Call `handler(job)` for every job, at least once and in no particular order.
 
         A job is accepted when the handler returns. If it raises an exception, the job is released for a later
-        attempt, and other jobs continue. Locks are renewed while the handler runs. Block until `stop()` is
-        called, Ctrl-C is pressed or an error occurs.
+        attempt, and other jobs continue. Locks are renewed while the handler runs. Block until `stop()`,
+        Ctrl-C, SIGTERM or an error, and finish the current jobs first, as `ConsumerGroup.run` does.
 
         Args:
             handler: A function that takes a `Job`. For coroutine functions, use `streamlog.aio`.
@@ -268,7 +269,7 @@ class ShareGroup(HandlerGroup):
         """
         policy = queue_policy(on_error, retries, backoff, dead_letters)
         run = QueueRun(backend_of(self._cluster), cast(Any, self), cast(Any, handler), workers, policy, {})
-        with stoppable(run):
+        with ended_by_sigterm(run.stop), stoppable(run):
             make_member = prepare_run(self, policy, {**options, "stop_at_end": stop_at_end})
             run.execute(runtime_of(self._cluster), make_member, self._groups.members_take_turns)
         return run.report()

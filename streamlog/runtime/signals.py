@@ -1,0 +1,250 @@
+"""Stop the `run` and `process` loops on SIGTERM, after their current records.
+
+    ended_by_sigterm   SIGTERM --> all loops stop --> SystemExit(143) --> cleanup --> exit
+                                 '-- STOP_MS_MAX --'                '-- EXIT_MS_MAX --'   or the process is killed
+    stopped_by_signals SIGTERM or Ctrl-C --> the loop stops and returns, and the program continues
+
+Invariants:
+ 1. A handler is installed only while the main thread is in a loop, and only in place of the default.
+ 2. Once `ended_by_sigterm` has taken a signal, the process ends, even if a record never finishes, another
+    thread remains or SystemExit is caught. A second SIGTERM ends it immediately.
+ 3. A loop that runs on behalf of another, as in a record's handler, is part of that loop's current record.
+ 4. A forked child has the default handlers.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from streamlog.runtime import ERROR, Logger, ThreadWaiter, forks, is_main_thread, start_bare_thread
+
+if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
+
+EXIT_CODE: Final = 128 + signal.SIGTERM
+STOP_MS_MAX: Final = 25_000
+"""The time for the current records. With `EXIT_MS_MAX`, it is the grace period of Kubernetes."""
+EXIT_MS_MAX: Final = 5_000
+CHECK_MS: Final = 10
+_DEFAULTS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
+
+
+class Stoppable(Protocol):
+    """Anything that runs until it is stopped."""
+
+    stopping: bool
+
+    def stop(self) -> None: ...
+
+
+class _Loop:
+    """One call of `run` or `process`."""
+
+    def __init__(self, stop: Callable[[], None], returning: Stoppable | None = None) -> None:
+        self.stop = stop
+        self.returning = returning
+        """Set for a loop after which the program continues."""
+        self.signals: list[int] = []
+        """The signals that it handles. There are none outside the main thread."""
+
+
+class _Process:
+    """The loops of this process."""
+
+    def __init__(self) -> None:
+        self.pid = os.getpid()
+        self.loops: dict[_Loop, None] = {}
+        self.is_terminating = False
+        self.exiting_event_loops: set[AbstractEventLoop] = set()
+
+    def handling(self, number: int) -> list[_Loop]:
+        return [loop for loop in self.loops.copy() if number in loop.signals]
+
+
+_process = _Process()
+_enclosing: Final[ContextVar[_Loop | None]] = ContextVar("streamlog.enclosing_loop", default=None)
+_blocked_for_fork: Final[ContextVar[bool]] = ContextVar("streamlog.blocked_for_fork", default=False)
+
+
+@contextmanager
+def stopped_by_signals(running: Stoppable) -> Iterator[None]:
+    """Make SIGTERM and Ctrl-C stop a run in the main thread. A second signal raises KeyboardInterrupt."""
+    with _registered(_Loop(running.stop, running), signal.SIGTERM, signal.SIGINT) as loop:
+        if not loop.signals:
+            _process.loops.pop(loop, None)  # whatever started it also stops it
+        yield
+    if _process.is_terminating and loop.signals:
+        raise SystemExit(EXIT_CODE)
+
+
+@contextmanager
+def ended_by_sigterm(stop: Callable[[], None]) -> Iterator[None]:
+    """Make SIGTERM call `stop` in another thread, and raise SystemExit once all loops have finished."""
+    is_nested = _enclosing.get() in _process.loops
+    with _registered(_Loop(stop), signal.SIGTERM):
+        yield
+    if _process.is_terminating and not is_nested:
+        # The event loop of any other run in the main thread is blocked by this call.
+        while _process.loops and not (is_main_thread() and _process.handling(signal.SIGTERM)):
+            ThreadWaiter().wait(CHECK_MS)
+        raise SystemExit(EXIT_CODE)
+
+
+@asynccontextmanager
+async def task_ended_by_sigterm(stop: Callable[[], None]) -> AsyncIterator[None]:
+    """Like `ended_by_sigterm`, but SystemExit is raised by the event loop, and only once.
+
+    `asyncio.run` then cancels all tasks and waits for their cleanup, which a second SystemExit would interrupt.
+    """
+    import asyncio
+
+    event_loop, is_nested = asyncio.get_running_loop(), _enclosing.get() in _process.loops
+    try:
+        with _registered(_Loop(stop), signal.SIGTERM):
+            yield
+    finally:
+        if _process.is_terminating and event_loop not in _process.exiting_event_loops:
+            _process.exiting_event_loops.add(event_loop)
+            event_loop.call_soon(_exit_after_last_loop, event_loop)
+    if _process.is_terminating and not is_nested:
+        await event_loop.create_future()
+
+
+def _exit_after_last_loop(event_loop: AbstractEventLoop) -> None:
+    if not _process.loops:
+        raise SystemExit(EXIT_CODE)
+    event_loop.call_later(CHECK_MS / 1000, _exit_after_last_loop, event_loop)
+
+
+@contextmanager
+def _registered(loop: _Loop, *numbers: int) -> Iterator[_Loop]:
+    """Let signals stop a loop. If it fails while the process is terminating, its error is only logged."""
+    forks.notice()
+    if _enclosing.get() in _process.loops:
+        yield loop
+        return
+    token = _enclosing.set(loop)
+    try:
+        _process.loops[loop] = None
+        _install(loop, numbers)
+        if _process.is_terminating and (loop.signals or loop.returning is None):
+            loop.stop()
+        yield loop
+    except Exception as error:
+        if not _process.is_terminating or (loop.returning is not None and not loop.signals):
+            raise
+        Logger().log(ERROR, "a run failed while it was stopping for SIGTERM", exc_info=error)
+    finally:
+        _process.loops.pop(loop, None)
+        for number in loop.signals:
+            if not _process.handling(number):
+                _restore(number)
+        with suppress(ValueError):  # an abandoned coroutine is closed in another context
+            _enclosing.reset(token)
+
+
+def _install(loop: _Loop, numbers: tuple[int, ...]) -> None:
+    for number in numbers:
+        handler = signal.getsignal(number)
+        if handler is _on_signal or (handler is _DEFAULTS[number] and not _is_handled_in_c(loop)):
+            loop.signals.append(number)
+            try:
+                signal.signal(number, handler if _process.is_terminating else _on_signal)
+            except ValueError:  # only the main thread can install handlers
+                loop.signals.clear()
+                return
+
+
+def _is_handled_in_c(loop: _Loop) -> bool:
+    """Return whether a server such as uWSGI has a SIGTERM handler, which Python does not know of."""
+    if loop.returning is not None or sys.platform != "linux":
+        return False
+    with suppress(OSError, IndexError), open("/proc/self/status", "rb") as file:
+        caught = int(file.read().partition(b"SigCgt:")[2].split()[0], 16)
+        return bool(caught >> (signal.SIGTERM - 1) & 1)
+    return False
+
+
+def _restore(number: int) -> None:
+    if signal.getsignal(number) is _on_signal:  # otherwise the program has installed its own since
+        signal.signal(number, _DEFAULTS[number])
+
+
+def _on_signal(number: int, frame: object) -> None:
+    if signal.getsignal(number) is not _on_signal:
+        return  # the program's own handler has called its predecessor
+    loops = _process.handling(number) if _process.pid == os.getpid() else []
+    if not loops:  # the program has put this handler back after the run, or was forked in C
+        _restore(number)
+        signal.raise_signal(number)
+    elif (running := loops[0].returning) is None:
+        _restore(number)
+        _process.is_terminating = True
+        start_bare_thread(_stop_loops)
+        start_bare_thread(_kill_if_overdue)
+    elif running.stopping:
+        raise KeyboardInterrupt
+    else:
+        running.stop()
+
+
+def _stop_loops() -> None:
+    for loop in _process.loops.copy():
+        start_bare_thread(loop.stop)  # one that blocks must not delay the others
+
+
+def _kill_if_overdue() -> None:
+    """Keep invariant 2."""
+    waiter = ThreadWaiter()
+    for _ in range(STOP_MS_MAX // 100):
+        if not _process.loops:
+            waiter.wait(EXIT_MS_MAX)
+            reason = f"it has not exited {EXIT_MS_MAX / 1000:g} s after its runs stopped"
+            break
+        waiter.wait(100)
+    else:
+        reason = (
+            f"its current records did not finish in {STOP_MS_MAX / 1000:g} s, and will be delivered again"
+        )
+
+    def log() -> None:
+        Logger().log(ERROR, "SIGTERM kills this process, because %s", reason)
+        waiter.set()
+
+    start_bare_thread(log)  # a thread that hangs may hold the lock of a log handler
+    waiter.wait(1_000)
+    os.kill(os.getpid(), signal.SIGTERM)
+    waiter.wait(1_000)
+    os._exit(EXIT_CODE)  # the first process of a container ignores signals that have no handler
+
+
+def _before_fork() -> None:
+    """Block SIGTERM, because Python discards a signal that a child catches before its hooks have run."""
+    if signal.getsignal(signal.SIGTERM) is _on_signal:
+        _blocked_for_fork.set(
+            signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+        )
+
+
+def _after_fork() -> None:
+    if _blocked_for_fork.get():
+        _blocked_for_fork.set(False)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+
+
+def _reset_in_child() -> None:
+    global _process
+    _process = _Process()
+    with suppress(ValueError):  # after a fork in C, this may not be the main thread
+        for number in _DEFAULTS:
+            _restore(number)
+
+
+forks.in_child(_reset_in_child)
+os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)
