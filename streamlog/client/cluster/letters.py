@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import (
     EVENT_TIME,
     MESSAGE_BYTES,
@@ -29,12 +30,12 @@ from streamlog.client.cluster.flow_registry import Component, publish
 from streamlog.client.cluster.internals import backend_of, is_embedded, runtime_of
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import original_of
-from streamlog.client.groups.worker import RecordSource, current_worker
+from streamlog.client.groups.worker import RecordSource, current_worker, describe_record
 from streamlog.errors import OffsetOutOfRangeError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.tracebacks import shortened, stored_traceback
 from streamlog.record import NO_TIMESTAMP, Headers, Record
-from streamlog.runtime import WARNING, Logger, new_lock
+from streamlog.runtime import new_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -222,10 +223,8 @@ class DeadLetters(LetterTopic):
             type(part) in (bytes, NoneType) for part in (stored.key, stored.value)
         )
         if (original := stored if is_raw else self._read_again(record)) is None:
-            message = (
-                "the dead letter of record %d of %s-%d has no key or value, because the record was deleted"
-            )
-            Logger("streamlog.consumer").log(WARNING, message, record.offset, record.topic, record.partition)
+            message = f"the dead letter of {describe_record(record)} has no key or value, because the record was deleted"
+            pitfalls.warn("incomplete-dead-letter", f"topic {self.topic!r}", message)
             original, about = (
                 replace(record, key=None, value=None),
                 (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED),

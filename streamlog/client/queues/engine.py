@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.groups.resent_copies import record_for
@@ -181,8 +182,11 @@ class ShareEngine:
         self.missed += delivery.missed
         if delivery.compacted:
             self.missed += delivery.compacted
-            message = "compaction removed %s that had failed, before a retry or dead letter"
-            self.log.warn("deleted jobs", message, plural(delivery.compacted, "job"))
+            jobs = plural(delivery.compacted, "job")
+            message = f"compaction removed {jobs} that had failed, before a retry or dead letter"
+            pitfalls.warn(
+                "failed-jobs-compacted", f"share group {self.group_id!r}", message, count=delivery.compacted
+            )
         if delivery.dead:
             self._write_letters(
                 [(job, errors.get(place_of(job)) or JobFailedError(cause)) for job, cause in delivery.dead]

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
 from streamlog.client.groups.error_policy import ErrorPolicy
@@ -158,7 +159,8 @@ class Refusals:
                 return send(msgspec.structs.replace(record, value=None), VALUE_LEFT_OUT)
             return send(record)
         except RecordTooLargeError as too_large:
-            self.log.warn("incomplete dead letters", "a dead letter has no key or value: %s", too_large)
+            message = f"a dead letter of connector {self._name} has no key or value: {too_large}"
+            pitfalls.warn("incomplete-dead-letter", f"topic {letters.topic!r}", message)
             return send(Record(), VALUE_LEFT_OUT)
 
     def _about(self, record: Record, error: Exception, stage: str) -> Headers:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import STREAMS_PREFIX, LetterTopic, fitted
 from streamlog.client.groups.error_policy import ErrorPolicy
@@ -20,7 +21,6 @@ from streamlog.errors.redacting import describe_error
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.record import NO_OFFSET, Record, TopicPartition
-from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.limited_log import LimitedLog
 from streamlog.streams.rows.async_calls import resolved
 from streamlog.streams.rows.typedefs import OnError
@@ -37,11 +37,14 @@ _ON_BYTES: Final = re.compile("^byte indices|^'bytes' object")
 class Faults:
     """An application's error policy, its error counters, and the dead letters of the current batch."""
 
+    _late_remedy: str | None = None
+
     def __init__(
         self, cluster: Cluster, application: str, on_error: OnError, dead_letters: str | None
     ) -> None:
         self._cluster, self.application = cluster, application
-        self.log = LimitedLog("streamlog.streams", f"application {application!r}", runtime_of(cluster).clock)
+        self._subject = f"application {application!r}"
+        self.log = LimitedLog("streamlog.streams", self._subject, runtime_of(cluster).clock)
         self._policy = ErrorPolicy(on_error, dead_letters=dead_letters)
         self.dead_letters = dead_letters
         self._letter_topic = (
@@ -57,10 +60,12 @@ class Faults:
         """The number of records dropped because an aggregation, table or join requires a key."""
         self.late = 0
         """The number of records that arrived after all their windows had closed."""
+        self._dropped_late: dict[str, tuple[int, int]] = {}
+        """The number of late records that the current batch has dropped, and the stream time, by step."""
 
     def start_batch(self) -> None:
-        """Discard the dead letters of the previous batch, which was either committed or abandoned."""
-        self.letters = []
+        """Discard the dead letters and late records of the previous batch, which was committed or abandoned."""
+        self.letters, self._dropped_late = [], {}
 
     def letters_within(self, bytes_max: int) -> list[Record]:
         """Return the batch's dead letters, without the details that would exceed a producer's size limit."""
@@ -70,6 +75,17 @@ class Faults:
         """Note that the current batch has been committed."""
         self.culprits.clear()
         self.log.flush_if_due()
+        for windows, (count, stream_ms) in self._dropped_late.items():
+            message = (
+                f"dropped {plural(count, 'record')} that arrived too late for {windows}: stream time is "
+                f"already {stream_ms} ms"
+            )
+            pitfalls.warn("late-records", self._subject, message, count=count, remedy=self._late_remedy)
+
+    def finish_run(self) -> None:
+        """Log the totals of the messages that were left out."""
+        self.log.flush()
+        pitfalls.log_totals()
 
     def check_output(self, sends: Sequence[OutputRecords]) -> None:
         """Check a task's output before it is written. A subclass may raise to fail the responsible record."""
@@ -161,17 +177,10 @@ class Faults:
         self.dropped += count
 
     def drop_late(self, count: int, windows: str, stream_ms: int, are_kept: bool) -> None:
-        """Count late records, and warn the first time unless `are_kept` (they go to a `late=` topic)."""
-        if not self.late and not are_kept:
-            Logger("streamlog.streams").log(
-                WARNING,
-                "dropped %s that arrived too late for %s: stream time is already %d ms. Increase grace to "
-                "include late records, or set late='topic' to keep them. This warning is logged only once",
-                plural(count, "record"),
-                windows,
-                stream_ms,
-            )
+        """Count late records. Unless `are_kept` (they go to a `late=` topic), warn once the batch is committed."""
         self.late += count
+        if not are_kept:
+            self._dropped_late[windows] = self._dropped_late.get(windows, (0, 0))[0] + count, stream_ms
 
     def _record(self, partition: TopicPartition, offset: int) -> Record:
         """Read the original record, including its headers."""

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 import streamlog
-from streamlog import Streams, col, max_, reduce, sum_
+from streamlog import Streams, col, max_, reduce, sum_, tumbling
 from streamlog.errors import StreamProcessingError
 from streamlog.testing import TopologyDriver
 
@@ -207,3 +207,23 @@ def test_global_table_skips_failed_rows(cluster):
     assert with_countries(cluster, **options) == [b"Finland", b"Norway"]  # the empty key matches nothing
     assert failed == [(b"se", b"{")]
     assert len(cluster.topic("bad")[0].read()) == 0  # it would be written again at every start
+
+
+def test_total_of_late_records_is_logged_when_the_run_ends(caplog):
+    """The failing reducer makes the engine repeat batches, whose late records must count only once."""
+    with streamlog.open(":memory:") as cluster:
+        cluster.create_topic("clicks", partitions=2, retention_ms=-1)
+        with cluster.producer() as producer:
+            for partition in (0, 1):
+                key = b"%d" % partition
+                producer.send("clicks", b"1", key=key, partition=partition, timestamp=1_000_000)
+                for number in range(20):
+                    producer.send("clicks", b"1", key=key, partition=partition, timestamp=number)
+                producer.send("clicks", b"0", key=key, partition=partition, timestamp=1_000_001)
+        app = Streams(cluster, "app", on_error="skip", commit_records=16)
+        clicks = app.stream("clicks", value="json").group_by_key().window(tumbling("1s"))
+        clicks.reduce(lambda total, value: total / value)
+        report = app.run(stop_at_end=True)
+        first, total = [text for text in caplog.messages if text.endswith("[late-records]")]
+    assert first.startswith("application 'app': dropped") and "40 records in total" in total
+    assert report.late == 40

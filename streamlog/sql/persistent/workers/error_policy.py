@@ -140,6 +140,8 @@ class QueryFaults(Faults):
         bytes_max: The size limit of each topic whose records are checked before they are written.
     """
 
+    _late_remedy = "Increase the GRACE PERIOD to include late records"
+
     def __init__(
         self,
         cluster: Cluster,
@@ -158,7 +160,8 @@ class QueryFaults(Faults):
         """
         name, topic = ("", None) if entry is None else (entry.name, dead_letters_of(entry))
         super().__init__(cluster, name, "skip", topic)
-        self.log = LimitedLog("streamlog.sql", f"query {name}", runtime_of(cluster).clock)
+        self._subject = f"query {name}" if name else "a push query"
+        self.log = LimitedLog("streamlog.sql", self._subject, runtime_of(cluster).clock)
         self._entry, self._inputs, self._on_commit = entry, inputs, on_commit
         if entry is None or (entry.on_error is None and entry.dead_letters is None):
             self._policy = ErrorPolicy("skip", may_skip=lambda error: not _is_from_function(error))
