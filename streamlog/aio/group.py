@@ -19,7 +19,7 @@ from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
 from streamlog.client.groups.consumer_group import prepare_outputs, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
-from streamlog.client.groups.worker import Run, Worker
+from streamlog.client.groups.worker import GroupWorker, Run
 from streamlog.client.report import Report
 from streamlog.config import ConsumerConfig
 from streamlog.errors import (
@@ -258,7 +258,7 @@ class ConsumerGroup:
                     )
                 await run.run(
                     [self.consumer(**own) for own in run.member_options(options)],
-                    lambda member: _Worker(run, member, self._workers).work(),
+                    lambda member: _TaskGroupWorker(run, member, self._workers).work(),
                 )
         finally:
             self._run = None
@@ -325,7 +325,7 @@ class TaskRun(Run):
             raise
 
 
-class _Worker(Worker):
+class _TaskGroupWorker(GroupWorker):
     """A worker whose calls do not block the event loop."""
 
     awaited = (Awaitable,)

@@ -152,7 +152,9 @@ class ShareGroup:
             keeper, turn = LockKeeper(self._blocking._backend.runtime), asyncio.Lock() if take_turns else None
             members = [self._member(consumer_config_of(self._blocking), make) for _ in range(run.workers)]
             try:
-                await run.run(members, lambda member: _Worker(run, member._calls, keeper, turn).work())
+                await run.run(
+                    members, lambda member: _TaskQueueWorker(run, member._calls, keeper, turn).work()
+                )
             finally:
                 run.log.flush()
                 # The cluster's own threads have ended if it was closed during the run.
@@ -167,7 +169,7 @@ class ShareGroup:
         self._blocking.stop()
 
 
-class _Worker(QueueWorker):
+class _TaskQueueWorker(QueueWorker):
     """A worker whose calls do not block the event loop."""
 
     awaited = (Awaitable,)

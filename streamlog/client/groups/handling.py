@@ -11,7 +11,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.client.groups.worker import Run, Worker, complete, unawaited_error
+from streamlog.client.groups.worker import GroupWorker, Run, complete, unawaited_error
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
@@ -141,7 +141,7 @@ class GroupRun(Run):
             self._worker_ended.set()
 
     def _consume(self, consumer: Consumer) -> None:
-        worker = Worker(self)
+        worker = GroupWorker(self)
         worker.consumer = consumer
         if (failure := complete(worker.work())) is not None:
             raise failure

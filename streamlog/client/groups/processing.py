@@ -6,7 +6,7 @@ If the handler fails, the completed records are committed, the rest are read aga
 as in `ConsumerGroup.run`. A dead letter is an output like any other. If the transaction fails, the current
 owner of the partitions reads all the records of that poll again.
 
-This extends `handling.GroupRun` and `worker.Worker`. Each worker is a group member with its own thread and producer.
+This extends `handling.GroupRun` and `worker.GroupWorker`. Each worker is a group member with its own thread and producer.
 
 Invariants:
  1. A record's outputs are committed together with its offset, or not at all. If one output cannot be sent,
@@ -31,7 +31,7 @@ from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.handling import GroupRun
-from streamlog.client.groups.worker import Handled, Worker, complete
+from streamlog.client.groups.worker import GroupWorker, Handled, complete
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
@@ -220,7 +220,7 @@ class ProcessRun(GroupRun):
         return topic, Record(topic, partition, -1, timestamp, key, value, headers)
 
 
-class _ProcessWorker(Worker):
+class _ProcessWorker(GroupWorker):
     """A worker that commits the outputs of each poll together with its offsets."""
 
     _run: ProcessRun

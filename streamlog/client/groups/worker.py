@@ -3,7 +3,7 @@
     poll --> handler, retries, on_error, dead letter, for each record --> rewind the rest --> commit --> poll
 
 `ConsumerGroup.run`, `Cluster.process` and their asyncio forms all use it. It is written as coroutines so that
-it exists only once. The calls of `Worker` itself block and never suspend, so `complete` runs it in a thread.
+it exists only once. The calls of `GroupWorker` itself block and never suspend, so `complete` runs it in a thread.
 The asyncio subclass overrides those calls.
 
 Invariants:
@@ -164,7 +164,7 @@ class _PollEnded(BaseException):
     """Ends a poll at a record that is waiting for a retry."""
 
 
-class Worker:
+class GroupWorker:
     """One member of a run."""
 
     consumer: Consumer
