@@ -219,7 +219,7 @@ class Engine:
                 for fold in self._folds():
                     self._checkpoints.save(fold)
         finally:
-            self.faults.log.flush()
+            self.faults.finish_run()
             self.retries.close()
             self._runner.close()
             self._traffic.close()
@@ -571,7 +571,7 @@ class Engine:
                 if fold.spec.source_topic is None:
                     for send in written(fold.changes(self.cluster), fold.place.topic, task.partition):
                         fold.wrote(_write(producer, send))
-        for letter in self.faults.letters:
+        for letter in self.faults.letters_within(producer.config.max_request_size):
             producer.send(
                 letter.topic, letter.value, key=letter.key, headers=letter.headers, timestamp=letter.timestamp
             )

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from streamlog.client.producing.failures import rejection_of
 from streamlog.errors import (
@@ -15,22 +14,14 @@ from streamlog.errors import (
     StreamlogError,
     TransactionAbortableError,
 )
+from streamlog.runtime.signals import stopped_by_signals
 from streamlog.streams.running.engine import POLL_SECONDS, Engine
 from streamlog.streams.running.run_state import close_engine, open_engine
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from types import FrameType
-    from typing import Protocol
 
     from streamlog.streams.program import Program
-
-    class Stoppable(Protocol):
-        """Anything that runs until it is stopped."""
-
-        stopping: bool
-
-        def stop(self) -> None: ...
 
 
 _RETRIED_ERRORS: Final = (CommitFailedError, RebalanceInProgressError, TransactionAbortableError)
@@ -61,7 +52,7 @@ def run(program: Program, stop_at_end: bool) -> None:
         raise already_running(program)
     engine.is_running = True
     try:
-        with Signals(engine):
+        with stopped_by_signals(engine):
             ends = None
             if stop_at_end:
                 ends = engine.ends()
@@ -137,34 +128,3 @@ def step(engine: Engine, timeout: float) -> int:
         engine.pause(PAUSE_MS)
         return 1
     return count
-
-
-class Signals:
-    """A context manager in which SIGTERM and Ctrl-C stop a run after the current batch.
-
-    A second signal raises KeyboardInterrupt immediately, which aborts the batch.
-    """
-
-    def __init__(self, running: Stoppable) -> None:
-        self._running = running
-        self._previous_handlers: dict[int, Any] = {}
-
-    def __enter__(self) -> None:
-        for number, default in (
-            (signal.SIGTERM, signal.SIG_DFL),
-            (signal.SIGINT, signal.default_int_handler),
-        ):
-            if signal.getsignal(number) is default:
-                try:
-                    self._previous_handlers[number] = signal.signal(number, self._stop)
-                except ValueError:  # only the main thread can install handlers
-                    return
-
-    def __exit__(self, *_: object) -> None:
-        for number, handler in self._previous_handlers.items():
-            signal.signal(number, handler)
-
-    def _stop(self, number: int, frame: FrameType | None) -> None:
-        if self._running.stopping:
-            raise KeyboardInterrupt
-        self._running.stop()

@@ -18,11 +18,11 @@ from streamlog.backends.local.reader_cluster import ReaderCluster
 from streamlog.client.cluster.internals import backend_of, is_shared, runtime_of
 from streamlog.errors import ClosedError, SqlError, StreamlogError
 from streamlog.runtime import ERROR, WARNING, Logger, new_lock
+from streamlog.runtime.signals import stopped_by_signals
 from streamlog.sql.execution import is_read_only
 from streamlog.sql.persistent.catalogue.entries import TOPIC
 from streamlog.sql.persistent.workers.query_group import START_MS_MAX, is_claimed, polling
 from streamlog.sql.persistent.workers.worker import PUBLISH_MS, QueryWorker
-from streamlog.streams.running.main_loop import Signals
 from streamlog.streams.running.run_state import claimant, give_back, name_in_use, try_claim
 
 if TYPE_CHECKING:
@@ -131,7 +131,7 @@ class Workers:
         """The revision of each query that the supervisor could not build."""
         self._lock = new_lock()
         """Held while starting or stopping workers, so that no application runs twice."""
-        self._is_closed = False
+        self._is_closed = self._is_exiting = False
         self._waiter = runtime_of(cluster).waiter()
         """Wakes `run` when a query exits or a stop is requested."""
         self._run: RunHandle | None = None
@@ -172,7 +172,7 @@ class Workers:
         """Run all queries until stopped or until one fails, in which case its exception is re-raised."""
         run = RunHandle(self._waiter)
         try:
-            with Signals(run):
+            with stopped_by_signals(run):
                 with self._lock:
                     self._run = run
                     self._keep([entry for entry in self._catalogue.entries().values() if entry.query], False)
@@ -272,7 +272,7 @@ class Workers:
     def run_inline(self, name: str, is_processed: Callable[[], bool]) -> QueryWorker | None:
         """Process a query's existing records in this thread, and return the worker unless none could start."""
         with self._lock:
-            worker = self._new_worker(name.upper())
+            worker = None if self._is_exiting else self._new_worker(name.upper())
             if worker is None:
                 return None
             worker.is_inline = True
@@ -356,6 +356,11 @@ class Workers:
             self._stop(list(self._workers))
         if supervisor is not None:
             supervisor.stop()
+
+    def stop_for_exit(self) -> None:
+        """Like `close`, and run no more queries inline either."""
+        self._is_exiting = True
+        self.close()
 
     def close(self) -> None:
         """Stop all queries and start no more threads."""

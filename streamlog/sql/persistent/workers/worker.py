@@ -167,7 +167,7 @@ class QueryWorker(Hooks):
                 raise  # An interrupt is not a failure of the query.
             if not self._is_superseded():  # Otherwise its topics may just have been deleted.
                 if not self.is_inline:
-                    Logger().log(ERROR, "query %s has failed: %s", self.name, error)
+                    Logger().log(ERROR, "query %s has failed: %s", self.name, error, exc_info=error)
                 self.failure = error
                 message = f"query {self.name} has failed: {self.error}"
                 backend_of(self._cluster).metrics.events.add("query", message, name=self.name)
