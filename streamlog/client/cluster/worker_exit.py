@@ -3,6 +3,9 @@
 Both sides of a fork commonly end with `os._exit`: the workers of multiprocessing, Celery and socketserver, and the
 parent of a daemon. That function has no hook, so it is wrapped in those processes. uWSGI's workers end in C, and
 have a hook of their own. Producers are flushed and not closed, because the application's hooks may follow.
+
+Leaving `with Pool()` kills the workers with a signal, as soon as the parent has their results. A pool's worker
+therefore flushes after each task, before it returns the result, and termination waits for nothing.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, forks, h
 from streamlog.runtime.prefork import is_called_by
 
 if TYPE_CHECKING:
+    from types import FrameType
+
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.backend import ProducerBackend
 
@@ -41,11 +46,14 @@ class WorkerExit:
         self.queues: weakref.WeakSet[Queue] = weakref.WeakSet()
         self._real_exit: Callable[[int], NoReturn] | None = None
         self._uwsgi_hook: Callable[[], None] | None = None
+        self._flushes_tasks = False
 
     def register(self) -> None:
         """Install the hooks that are missing. Call this after opening a cluster."""
         if self._real_exit is None and forks.is_worker():
             self._wrap_exit()
+        if not self._flushes_tasks and _is_multiprocessing_child():
+            self._wrap_task_results()
         uwsgi: Any = sys.modules.get("uwsgi")
         previous = getattr(uwsgi, "atexit", None)
         if uwsgi is not None and (previous is None or previous is not self._uwsgi_hook):
@@ -85,6 +93,21 @@ class WorkerExit:
 
         vars(os)["_exit"] = flush_and_exit
 
+    def _wrap_task_results(self) -> None:
+        """Flush before a pool's worker pickles a result. It has no hook for that, and holds no lock yet."""
+        pickler: Any = getattr(sys.modules.get("multiprocessing.reduction"), "ForkingPickler", None)
+        if pickler is None:
+            return
+        real_dumps = vars(pickler)["dumps"]
+
+        def flush_and_dump(cls: type, *arguments: Any, **options: Any) -> Any:
+            if _is_pool_worker(sys._getframe(1).f_back):  # the caller of a queue's `put`
+                self.flush()
+            return real_dumps.__get__(None, cls)(*arguments, **options)
+
+        self._flushes_tasks = True
+        pickler.dumps = classmethod(flush_and_dump)
+
     def _finish_in_time(self) -> None:
         try:
             if is_called_by("streamlog.client.producing.callbacks"):
@@ -97,6 +120,19 @@ class WorkerExit:
                 Logger().log(
                     ERROR, "process %d exits with %s unconfirmed", os.getpid(), plural(count, "record")
                 )
+
+
+def _is_multiprocessing_child() -> bool:
+    """Return whether `multiprocessing` may have started this process, which may still be importing its main module."""
+    pools = sys.modules.get("multiprocessing.process")
+    return pools is not None and (forks.is_worker() or hasattr(pools.current_process(), "_inheriting"))
+
+
+def _is_pool_worker(frame: FrameType | None) -> bool:
+    """Return whether a frame runs the loop of a pool's worker, and not a task that uses its own queue."""
+    if frame is None or frame.f_code.co_name != "worker":
+        return False
+    return frame.f_globals.get("__name__") == "multiprocessing.pool"
 
 
 def _clusters() -> list[Cluster]:
