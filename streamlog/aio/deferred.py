@@ -143,17 +143,21 @@ class SendingColumns(SendingMany):
 
     _how_to_await = "`sent = await producer.send_columns(...)`"
 
-    def __init__(self, topic: str, columns: tuple[Any, ...], partition: int | None) -> None:
+    def __init__(
+        self, topic: str, columns: tuple[Any, ...], partition: int | None, *, is_checked: bool
+    ) -> None:
         """Store the arguments of `send_columns`, which cannot be validated until the topic exists."""
         super().__init__(topic, [])
         self._columns = columns
         self._partition = partition
+        self._is_checked = is_checked
         self._outgoing: Outgoing | None = None
 
     async def add_to_batches(self, producer: Producer) -> None:
         """Validate all columns, then batch the records in portions as buffer space allows."""
         backend = producer._backend
-        records = self._outgoing = checked_outgoing(backend.buffer_of(self.topic), *self._columns)
+        buffer = backend.buffer_of(self.topic)
+        records = self._outgoing = checked_outgoing(buffer, *self._columns, is_repeated=self._is_checked)
         self._count = len(records.values)
         step = max(1, PORTION_BYTES_MAX * self._count // max(1, records.size_bytes()))
         portions: list[SentMany] = []

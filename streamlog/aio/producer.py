@@ -261,12 +261,12 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         if backend.needs_topic(topic):
             # Copy the lists, because the caller may modify them.
             copies = tuple([list(column) if isinstance(column, list) else column for column in columns])
-            sending = SendingColumns(topic, copies, partition)
+            sending = SendingColumns(topic, copies, partition, is_checked=False)
             self._defer(sending)
             return sending
         records = checked_outgoing(backend.buffer_of(topic), *columns)
         checked = (records.values, records.keys, records.timestamps, records.headers)
-        sending = SendingColumns(topic, checked, partition)
+        sending = SendingColumns(topic, checked, partition, is_checked=True)
         if self._deferred or backend.is_full or records.size_bytes() > PORTION_BYTES_MAX:
             self._defer(sending)
         else:

@@ -495,6 +495,7 @@ class Connection:
         """Return only the options that were set on the topic itself."""
         return overrides_in(self.configs("TOPIC", name))
 
+    @_changes_topics
     def alter_topic(self, name: str, changes: Mapping[str, str | None]) -> None:
         """Set topic options. A value of None resets an option to its default."""
         self.alter_configs("TOPIC", name, changes)

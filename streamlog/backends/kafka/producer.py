@@ -31,6 +31,7 @@ from streamlog.backends.kafka.options import KafkaProducerConfig, producer_optio
 from streamlog.client.metrics import ProducerTraffic
 from streamlog.client.producing.callbacks import DeliveryCallbacks
 from streamlog.client.producing.checks import check_size
+from streamlog.client.producing.expiry import ExpiredRecords
 from streamlog.client.producing.failures import FailedBatches
 from streamlog.client.producing.gate import Gate
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, Outgoing
@@ -89,6 +90,7 @@ class Placement(TopicBuffer):
         config: KafkaProducerConfig,
         topic: TopicConfig,
         runtime: Runtime,
+        expired: ExpiredRecords,
     ) -> None:
         """Initialize the placement. `version` is `Connection.version` at the time of the lookup."""
         super().__init__(
@@ -99,6 +101,7 @@ class Placement(TopicBuffer):
             runtime.random,
             Gate(config.max_request_size),
             runtime.clock.wall_ns,
+            expired,
         )
         self.clock = runtime.clock
         self.version = version
@@ -124,14 +127,13 @@ class Placement(TopicBuffer):
             self.keyless_bytes, self.since_ms = 0, now_ms
         return partition
 
-    def checked_timestamp(self, timestamp: object) -> int:
-        found = super().checked_timestamp(timestamp)
-        if found < KafkaProducer.timestamp_ms_min:
+    def checked_timestamp(self, timestamp: object, count: int = 1, column: list[int] | None = None) -> int:
+        if type(timestamp) is int and timestamp == 0:
             raise InvalidTimestampError(
                 "invalid timestamp=0: expected at least 1, because librdkafka treats 0 as the current time",
                 timestamp=0,
             )
-        return found
+        return super().checked_timestamp(timestamp, count, column)
 
 
 class KafkaProducer:
@@ -160,6 +162,7 @@ class KafkaProducer:
         self._awaited: dict[Delivery, None] = {}
         """The deliveries that a caller is waiting for. While there are any, records do not linger."""
         self._failed = FailedBatches()
+        self.expired = ExpiredRecords(self._options_unless_in_loop)
         self._serve_seconds = SERVE_SECONDS
         self._service_thread: int | None = None  # the ID of the producer's thread
         self._is_idle = True
@@ -240,7 +243,9 @@ class KafkaProducer:
         if before is not None and before.count == len(image.partitions) and before.version == version:
             before.seen_ms = now_ms
             return before
-        placement = Placement(image, version, self.config, self._options_of(topic), self._runtime)
+        placement = Placement(
+            image, version, self.config, self._options_of(topic), self._runtime, self.expired
+        )
         self._placements[topic] = placement
         return placement
 
@@ -249,7 +254,10 @@ class KafkaProducer:
             return self._connection.topic_config(topic)
         except TopicAuthorizationError:
             # Permission to write does not imply DescribeConfigs. The brokers enforce the limits anyway.
-            return TopicConfig()
+            return TopicConfig(retention_ms=-1)
+
+    def _options_unless_in_loop(self, topic: str) -> TopicConfig | None:
+        return None if self._is_in_loop else self._options_of(topic)
 
     def needs_topic(self, topic: str) -> bool:
         placement = self._placements.get(topic) if type(topic) is str else None
@@ -257,9 +265,9 @@ class KafkaProducer:
 
     def look_up(self, topic: str) -> None:
         before = self._placements.get(topic) if type(topic) is str else None
-        found = self._look_up(topic, self.clock.monotonic_ms())
-        if before is not None and before.count < found.count:
-            self._wait_for_partitions(topic, found.count)
+        placement = self._look_up(topic, self.clock.monotonic_ms())
+        if before is not None and before.count < placement.count:
+            self._wait_for_partitions(topic, placement.count)
 
     def _wait_for_partitions(self, topic: str, count: int) -> None:
         """Refresh librdkafka's metadata too, because it rejects partitions that it does not know."""

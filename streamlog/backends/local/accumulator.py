@@ -29,10 +29,11 @@ from streamlog._native import speedups
 from streamlog.backends.local.buffer_pool import BufferPool
 from streamlog.backends.local.group_commit import GroupCommit
 from streamlog.backends.local.sender import Sender
+from streamlog.client.producing.expiry import ExpiredRecords
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer, by_partition
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
-from streamlog.config import ProducerConfig
+from streamlog.config import ProducerConfig, TopicConfig
 from streamlog.core.cluster.topic_changes import validate_topic_name
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.format.compression import CODECS
@@ -76,6 +77,7 @@ class RecordAccumulator:
         self.transactions: TransactionBackend | None = None
         self.sender = Sender(backend, config, loop, self._serve)
         self.callbacks = self.sender.callbacks
+        self.expired = ExpiredRecords(self._topic_config)
         self._backend = backend
         self._loop = loop
         self._runtime = backend.runtime
@@ -183,8 +185,11 @@ class RecordAccumulator:
         self.topics[topic] = fresh
         return fresh
 
+    def _topic_config(self, topic: str) -> TopicConfig:
+        return self._backend.topic_config(topic)
+
     def _new_buffer(self, image: TopicImage) -> TopicBuffer:
-        config = self._backend.topic_config(image.name)
+        config = self._topic_config(image.name)
         codec = CODECS[config.compression_type]
         if codec is None:
             self.sender.topic_codecs.pop(image.name, None)
@@ -198,6 +203,7 @@ class RecordAccumulator:
             self._runtime.random,
             self._gate,
             self._runtime.clock.wall_ns,
+            self.expired,
         )
         self._pool.lower_threshold(buffer.large_bytes)
         return buffer

@@ -14,14 +14,17 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
 from streamlog.cli.failures import CommandError
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import RECORD_BYTES_MAX, config_of, is_url
 from streamlog.cli.records.input_lines import LineSource, LineTooLong, split_lines
 from streamlog.cli.records.record_maker import RecordMaker
-from streamlog.cli.terminal import Terminal, duration, size, when
+from streamlog.cli.terminal import Terminal, duration, size
 from streamlog.client.cluster.topic import Topic
+from streamlog.client.producing.expiry import FOREVER_MS, WARNING_NAME, describe_expired, retention_ms_of
 from streamlog.client.producing.outgoing import headers_bytes
+from streamlog.client.producing.producer import backend_of
 from streamlog.errors import RecordTooLargeError, StorageError, StreamlogError, UnsupportedOperationError
 from streamlog.errors.wording import plural
 from streamlog.files import line_ending_warning
@@ -74,7 +77,8 @@ class Production:
         self._message_bytes_max = int(config["max.message.bytes"])
         self._group_bytes_max = min(GROUP_BYTES_MAX, self._message_bytes_max // GROUP_SHARE)
         self._line_bytes_max = _line_bytes_max(config, arguments.compression)
-        self._retention_ms = _retention_ms(config)
+        self._retention_ms = FOREVER_MS
+        self._has_warned = False
         self._last = ""
         """The location of the last stored line, for error messages."""
         self.records = 0
@@ -89,6 +93,9 @@ class Production:
         )
         options = {"compression": self._arguments.compression, "linger_ms": LINGER_MS, **sizes}
         with self._cluster.producer(**options) as producer:
+            backend = backend_of(producer)
+            backend.expired.is_expected = lambda *_: True  # `_warn_of_retention` reports them
+            self._retention_ms = retention_ms_of(backend.buffer_of(self._topic).topic_config)
             for source in sources:
                 if self._arguments.key_file:
                     self._maker.key = source.title.encode("utf-8", "surrogateescape")
@@ -246,21 +253,23 @@ class Production:
             self._terminal.note(f"streamlog: {source.title} {message}")
 
     def _warn_of_retention(self, source: LineSource, group: Entries, records: list[Any]) -> None:
-        """Warn about the first record that is older than the topic's retention time, before writing it."""
-        if self._retention_ms is None or not self._maker.is_json:
+        """Warn about the records that have already expired, as the producer would, but name the first line."""
+        if not self._maker.is_json or pitfalls.is_ignored(WARNING_NAME):
             return  # only JSON input has timestamps
-        oldest_ms = self._clock.wall_ms() - self._retention_ms
-        for location, record in zip(group.locations, records, strict=False):
-            if 0 <= record.timestamp < oldest_ms:
-                command = f"`streamlog topics alter {self._topic} --config retention.ms=-1 --dir {self._arguments.dir}`"
-                self._terminal.warn(
-                    f"streamlog: {_describe_location(source, location)} has timestamp {when(record.timestamp)}, which "
-                    f"is past the retention period of topic {self._topic!r} "
-                    f"(retention.ms={self._retention_ms}), so it will be deleted; run {command} to keep "
-                    "all records"
-                )
-                self._retention_ms = None
-                return
+        now_ms = self._clock.wall_ms()
+        limit_ms = now_ms - self._retention_ms
+        expired = [index for index, record in enumerate(records) if 0 <= record.timestamp < limit_ms]
+        if not expired:
+            return
+        timestamp, location = records[expired[0]].timestamp, group.locations[expired[0]]
+        message, remedy = describe_expired(len(expired), timestamp, self._retention_ms, now_ms)
+        command = f"streamlog topics alter {self._topic} --config retention.ms=-1 --dir {self._arguments.dir}"
+        subject, remedy = f"topic {self._topic!r}", remedy or f"Run `{command}` to keep all records"
+        message += f" (see {_describe_location(source, location)})"
+        pitfalls.record(WARNING_NAME, subject, message, count=len(expired), remedy=remedy)
+        if not self._has_warned:  # once per run, even if one process runs several commands
+            self._has_warned = True
+            self._terminal.warn(f"streamlog: {pitfalls.describe(WARNING_NAME, subject, message, remedy)}")
 
     def _describe_written(self, stored_after: int = 0) -> str:
         if not self.records and not stored_after:
@@ -354,10 +363,3 @@ def _line_bytes_max(config: dict[str, str], compression: str) -> int:
     if compression != "none" or config["compression.type"] not in ("producer", "uncompressed"):
         return RECORD_BYTES_MAX  # the topic's limit applies after compression
     return max(LINE_BYTES_MAX, 2 * int(config["max.message.bytes"]))  # JSON may escape its value
-
-
-def _retention_ms(config: dict[str, str]) -> int | None:
-    """Return the topic's `retention.ms`, or None unless records expire based on their CreateTime."""
-    retention_ms = int(config["retention.ms"])
-    ages = "delete" in config["cleanup.policy"] and config["message.timestamp.type"] == "CreateTime"
-    return retention_ms if ages and retention_ms >= 0 else None

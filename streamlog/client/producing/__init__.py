@@ -4,6 +4,7 @@ The corresponding Kafka classes are named in parentheses.
 
     producer                   public API, argument handling and serializers (KafkaProducer)
       outgoing, checks         records in columnar form, and their validation
+      expiry                   the warning about records that retention has already expired
       partitioner              chooses the partition of a record
       topic_buffer             the open batches of one topic; groups records by partition
     backend                    the interface between the producer and its implementations

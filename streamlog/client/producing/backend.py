@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from streamlog.client.producing.callbacks import DeliveryCallbacks
+    from streamlog.client.producing.expiry import ExpiredRecords
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.producing.producer_batch import SendFuture, SentMany
     from streamlog.client.producing.topic_buffer import TopicBuffer
@@ -30,6 +31,7 @@ class ProducerBackend(Protocol):
     topics: dict[str, TopicBuffer]
     """Buffers by topic. `Producer.send` looks here for an open batch before it calls `append`."""
     callbacks: DeliveryCallbacks
+    expired: ExpiredRecords
     timestamp_ms_min: int
     """The earliest timestamp that a record may have."""
     is_closed: bool

@@ -79,8 +79,10 @@ def checked_outgoing(
     keys: object = None,
     timestamps: object = None,
     headers: object = None,
+    *,
+    is_repeated: bool = False,
 ) -> Outgoing:
-    """Validate the arguments of `send_columns`.
+    """Validate the arguments of `send_columns`. If the check `is_repeated`, do not count expired records again.
 
     Raises SerializationError, InvalidTimestampError or ConfigError.
     """
@@ -90,14 +92,16 @@ def checked_outgoing(
     if keys is not None:
         checked_keys = _checked_column("keys", keys, _BYTES)
     times: int | list[int]
+    oldest = None
     if timestamps is None:
         times = buffer.wall_ns() // 1_000_000
     elif isinstance(timestamps, int):
-        times = buffer.checked_timestamp(timestamps)
+        times = oldest = buffer.checked_timestamp(timestamps, 0)
     else:
         times = _checked_column("timestamps", timestamps, _INTS)
-        for outermost in (min(times), max(times)) if times else ():
-            buffer.checked_timestamp(outermost)
+        if times:
+            oldest = buffer.checked_timestamp(min(times), 0)
+            buffer.checked_timestamp(max(times), 0)
     all_headers = None
     if headers is not None:
         if not isinstance(headers, Iterable):
@@ -114,6 +118,8 @@ def checked_outgoing(
                 value=len(column),
                 allowed=f"{count} {name}",
             )
+    if oldest is not None and not is_repeated:  # count last, because invalid columns are not sent
+        buffer.checked_timestamp(oldest, count, times if isinstance(times, list) else None)
     return Outgoing(checked_keys, checked_values, times, all_headers)
 
 

@@ -124,6 +124,7 @@ class Producer(SuggestsNames):
             headers: `(name, value)` pairs, where each name is a `str` and each value is bytes or None.
             partition: The partition to write to. By default the partitioner chooses.
             timestamp: The record's timestamp in milliseconds since the epoch. Defaults to the current time.
+                Retention counts from it, and a warning is logged if it has already expired.
             on_delivery: Not supported; any value but None raises an error. Use
                 `send(...).add_done_callback(callback)` instead.
 
@@ -364,6 +365,7 @@ class Producer(SuggestsNames):
         finally:
             if self._backend.is_closed:
                 self._on_close(self)
+                backend.expired.report()
 
     def transaction(self, consumer: Consumer | None = None) -> Transaction:
         """Create a transaction for use in a `with` statement.

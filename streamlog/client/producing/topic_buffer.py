@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from streamlog._native import speedups
+from streamlog.client.producing.expiry import ExpiredRecords, retention_ms_of
 from streamlog.client.producing.outgoing import Outgoing
 from streamlog.client.producing.partitioner import Crc32Partitioner, create_partitioner
 from streamlog.config import ProducerConfig, TopicConfig
@@ -33,7 +34,8 @@ class TopicBuffer:
 
     __slots__ = (
         "image", "images", "count", "batches", "partitioner", "place", "hashes", "batch_bytes", "large_bytes",
-        "message_bytes_max", "gate", "wall_ns", "serializes", "topic_config",
+        "message_bytes_max", "gate", "wall_ns", "serializes", "topic_config", "age_ms_min", "age_ms_max",
+        "retention_ms", "expired",
     )  # fmt: skip
 
     def __init__(
@@ -45,6 +47,7 @@ class TopicBuffer:
         rng: RandomSource,
         gate: Gate,
         wall_ns: Callable[[], int],
+        expired: ExpiredRecords | None = None,
     ) -> None:
         """Create the buffer. `images` maps topic names to current metadata, and `gate` applies backpressure.
 
@@ -57,6 +60,10 @@ class TopicBuffer:
         self.serializes = config.key_serializer is not None or config.value_serializer is not None
         self.message_bytes_max = message_bytes_max = topic_config.max_message_bytes
         self.topic_config = topic_config
+        self.age_ms_min = -topic_config.message_timestamp_after_max_ms
+        self.age_ms_max = topic_config.message_timestamp_before_max_ms
+        self.retention_ms = retention_ms_of(topic_config)
+        self.expired = expired
         self.batch_bytes = min(config.batch_size, message_bytes_max // 2)
         # A larger record could push an open batch over the topic's limit, so it starts a new batch.
         self.large_bytes = message_bytes_max // 6
@@ -76,8 +83,12 @@ class TopicBuffer:
     def open_batches(self) -> list[ProducerBatch]:
         return [batch for batch in self.batches if batch is not None]
 
-    def checked_timestamp(self, timestamp: object) -> int:
-        """Validate a timestamp in ms. Raises InvalidTimestampError now, so it cannot fail a whole batch."""
+    def checked_timestamp(self, timestamp: object, count: int = 1, column: list[int] | None = None) -> int:
+        """Validate a timestamp in ms. Raises InvalidTimestampError now, so it cannot fail a whole batch.
+
+        Also warn if retention has already expired it. It is the timestamp of `count` records or, if their
+        `column` is given, the oldest one.
+        """
         if isinstance(timestamp, bool) or not isinstance(timestamp, int) or not 0 <= timestamp < 2**63:
             raise InvalidTimestampError(
                 f"invalid timestamp={timestamp!r}: expected milliseconds since the epoch, as an integer "
@@ -86,11 +97,14 @@ class TopicBuffer:
             )
         config = self.topic_config
         if config.message_timestamp_type == "CreateTime":
-            problem = timestamp_rejection_reason(timestamp, self.wall_ns() // 1_000_000, config)
-            if problem is not None:
+            age_ms = self.wall_ns() // 1_000_000 - timestamp
+            if not self.age_ms_min <= age_ms <= self.age_ms_max:
+                problem = timestamp_rejection_reason(timestamp, timestamp + age_ms, config)
                 raise InvalidTimestampError(
                     f"topic {self.image.name!r}: {problem}", topic=self.image.name, timestamp=timestamp
                 )
+            if age_ms > self.retention_ms and count and self.expired is not None:
+                self.expired.add(self, timestamp, count, column)
         return timestamp
 
     def checked_partition(self, partition: object) -> int:

@@ -4,4 +4,12 @@ from __future__ import annotations
 
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
-PITFALLS: tuple[Pitfall, ...] = ()
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "expired-on-arrival",
+        "Retention counts from a record's timestamp, so a record that is sent with an old timestamp, or with "
+        "one in seconds, is acknowledged and then deleted.",
+        "To keep old records, call `alter_config(retention_ms=-1)` on the topic. To date them by their arrival, "
+        "omit the timestamp.",
+    ),
+)

@@ -241,12 +241,15 @@ def test_tilde_expands_to_the_home_directory(
 # -- Writing records -----------------------------------------------------------------------------------------
 
 
-def test_record_older_than_retention_triggers_a_warning_before_writing(cli: Any, store: str) -> None:
+def test_record_older_than_retention_triggers_a_warning_before_writing(
+    cli: Any, store: str, caplog: Any
+) -> None:
     old, new = b'{"value":"old","timestamp":"2024-05-01T12:00:00Z"}\n', b'{"value":"new"}\n'
     done = cli("produce", "logs", "--create", "--format", "json", stdin=new + old + old)
     assert done.code == 0 and done.err.count("\n") == 1
     for word in ("line 2 of stdin", "retention.ms=604800000", f"retention.ms=-1 --dir {store}` to keep all"):
         assert word in done.err
+    assert "2 records" in done.err and done.err.endswith("[expired-on-arrival]\n") and not caplog.messages
     refused = cli("produce", "logs", "--format", "json", stdin=old.replace(b"old", b"x" * 1_100_000))
     warning, error = refused.err.splitlines()
     assert "retention.ms" in warning and "max.message.bytes" in error
