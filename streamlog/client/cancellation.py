@@ -68,6 +68,11 @@ def on_cancel(cancellation: Cancellation, callback: Callable[[], None]) -> None:
         callback()
 
 
+def current_cancellation() -> Cancellation | None:
+    """Return the cancellation that the current call runs under, if any."""
+    return _current.get()
+
+
 def check_cancelled() -> None:
     """Raise `Cancelled` if the current call has been cancelled. Call this once per block of work."""
     cancellation = _current.get()

@@ -11,9 +11,11 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
-from streamlog.client.cancellation import Cancellation, check_cancelled, on_cancel
+from streamlog.client.cancellation import Cancellation, check_cancelled, current_cancellation, on_cancel
 from streamlog.client.rows import Rows
 from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
+from streamlog.runtime import call_all
+from streamlog.runtime.signals import ended_by_sigterm
 from streamlog.sql import syntax
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
@@ -166,7 +168,11 @@ class Sql:
         """
         entries = [] if self._context.workers.is_read_only else self._context.queries_behind(None)
         if stop_at_end:
-            self._context.catch_up_queries(entries)
+            cancellation = current_cancellation() or Cancellation()
+            stop = partial(call_all, [self._context.workers.stop_for_exit, cancellation.cancel])
+            with ended_by_sigterm(stop):
+                cancellation.run(partial(self._context.catch_up_queries, entries))
+            check_cancelled()
             return
         if not entries:
             raise IllegalStateError("there is no query to run; create one with CREATE TABLE ... AS SELECT")
