@@ -13,7 +13,6 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import STREAMS_PREFIX, LetterTopic, fitted
 from streamlog.client.groups.error_policy import ErrorPolicy
-from streamlog.client.groups.error_policy import check_on_error as check_on_error
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import describe_record
 from streamlog.errors import SerializationError, StreamProcessingError
