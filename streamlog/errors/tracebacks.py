@@ -4,12 +4,9 @@ from __future__ import annotations
 
 import traceback
 from functools import lru_cache
-from typing import TYPE_CHECKING, Final
+from typing import Any, Final
 
 from streamlog.errors.redacting import without_passwords
-
-if TYPE_CHECKING:
-    from logging import LogRecord
 
 TRACEBACK_BYTES_MAX: Final = 8_000
 PART_CHARS_MAX: Final = 1_000
@@ -67,7 +64,7 @@ def shortened(text: bytes, bytes_max: int) -> bytes:
     return kept.decode(errors="ignore").encode()
 
 
-def redact_traceback(record: LogRecord) -> bool:
+def redact_traceback(record: Any) -> bool:
     """Remove passwords from a log record's traceback. This is a `logging` filter that accepts every record.
 
     Some handlers read the exception itself. If a message in its chain has a password, they get a substitute

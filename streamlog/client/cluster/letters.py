@@ -211,10 +211,11 @@ class DeadLetters(LetterTopic):
         self._lock = new_lock()
         self._producer: Producer | None = None
 
-    def letter(self, record: Record, error: Exception, worker: RecordSource | None) -> Record:
+    def letter(self, record: Record, error: Exception, worker: RecordSource | None, bytes_max: int) -> Record:
         """Return the dead letter for a record, with the key and value as they are stored.
 
-        `worker` has polled the record. It is None in a poll loop of the application's own.
+        `worker` has polled the record. It is None in a poll loop of the application's own. `bytes_max` is the
+        limit of the producer that will send the letter.
         """
         facts = {"topic": record.topic, "partition": record.partition, "offset": record.offset}
         about = headers_about(facts if worker is None else {**facts, "group": worker.group_id}, error)
@@ -230,7 +231,7 @@ class DeadLetters(LetterTopic):
                 (*about, VALUE_LEFT_OUT, ORIGINAL_DELETED),
             )
         attempts = getattr(record, "delivery_count", 1) if worker is None else worker.attempts(record)
-        return self.dated(original, about, error, attempts)
+        return fitted(self.dated(original, about, error, attempts), bytes_max)
 
     def _read_again(self, record: Record) -> Record | None:
         """Read a record again, because it may have been deserialized. Return None if it has been deleted."""
@@ -246,7 +247,7 @@ class DeadLetters(LetterTopic):
 
     def write_all(self, failed: Iterable[tuple[Record, Exception]], worker: RecordSource | None) -> None:
         """Write the dead letters for several records, and wait until they are acknowledged."""
-        letters = [self.letter(record, error, worker) for record, error in failed]
+        letters = [self.letter(record, error, worker, LETTER_BYTES_MAX) for record, error in failed]
         with self._lock:
             if self._producer is None:
                 self._producer = self._cluster.producer(max_request_size=LETTER_BYTES_MAX)

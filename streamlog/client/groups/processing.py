@@ -26,7 +26,6 @@ from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 from weakref import WeakKeyDictionary
 
-from streamlog.client.cluster.letters import DeadLetters, fitted
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
@@ -56,6 +55,7 @@ from streamlog.values.foreign_types import is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
+    from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.cluster.offset_history import OffsetHistory
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.groups.error_policy import ErrorPolicy
@@ -251,8 +251,8 @@ class _ProcessWorker(GroupWorker):
             self._outputs[topic or ""].append(output)
 
     async def _write_letter(self, letters: DeadLetters, record: Record, error: Exception) -> None:
-        letter = letters.letter(record, error, self)
-        self._outputs[letters.topic].append(fitted(letter, self._producer.config.max_request_size))
+        letter = letters.letter(record, error, self, self._producer.config.max_request_size)
+        self._outputs[letters.topic].append(letter)
 
     async def _step(self) -> BaseException | None:
         """Process one poll in one transaction."""
