@@ -22,6 +22,7 @@ from streamlog.storage.filesystem import (
     DIRECTORY_MODE,
     ENGINE_LOCK,
     STREAMS,
+    TIMELINES_FILE,
     remove_files,
     store_names,
     sync_directory,
@@ -98,8 +99,9 @@ def finish(location: str) -> None:
 def _move_store(new: str, folder: str) -> None:
     os.makedirs(folder, DIRECTORY_MODE, exist_ok=True)
     remove_files(folder, ENGINE_LOCK, failed_syncs.SYNC_FAILED)
-    if os.path.exists(os.path.join(new, DATA_FILE)):
-        os.rename(os.path.join(new, DATA_FILE), os.path.join(folder, DATA_FILE))
+    for name in (DATA_FILE, TIMELINES_FILE):
+        if os.path.exists(os.path.join(new, name)):
+            os.rename(os.path.join(new, name), os.path.join(folder, name))
     sync_directory(folder)
 
 

@@ -27,6 +27,7 @@ from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import failed, is_new, sync_directory
 from streamlog.storage.format_file import read_format
+from streamlog.storage.timelines import new_timeline, read_timelines, write_timelines
 
 if TYPE_CHECKING:
     from streamlog.broker.controller.store_audit import Fault
@@ -114,7 +115,10 @@ def copy_stores(
     metadata: Environment,
     folder: str,
 ) -> None:
-    """Copy all stores into `folder`, as they are at one instant. Raises StorageError or ClosedError."""
+    """Copy all stores into `folder`, as they are at one instant, and start a timeline there.
+
+    Raises StorageError or ClosedError.
+    """
     brokers = sorted(stores)
     environments = [*(stores[number] for number in brokers), metadata]
     snapshots = consistent_snapshots(environments)
@@ -127,9 +131,11 @@ def copy_stores(
             raise ClosedError(
                 f"brokers {sorted(missing)} were added to {directory.location} while the backup was starting"
             )
+        timelines = [*read_timelines(directory.location), new_timeline(snapshots[:-1])]
         for environment, snapshot in zip(environments, snapshots, strict=True):
             environment.backup(os.path.join(folder, os.path.basename(environment.location)), snapshot)
             snapshot.close()  # close it early, since an open snapshot prevents reuse of freed pages
+        write_timelines(folder, timelines)
     finally:
         for snapshot in snapshots:
             snapshot.close()
