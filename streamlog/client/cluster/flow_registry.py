@@ -1,11 +1,13 @@
 """The compacted topic in which applications, queries, connectors and handlers describe what they read and write.
 
 The descriptions only serve `Cluster.flow`. A component runs even if it cannot write its description, for
-example because its user may not create the topic. `offset_history` keeps its records in the same topic.
+example because its user may not create the topic. `offset_history` and `sink_positions` keep their
+records in the same topic.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -93,13 +95,19 @@ def components(cluster: Cluster) -> dict[str, Component]:
 
 
 def write_value(cluster: Cluster, key: bytes, value: bytes | None) -> None:
-    """Write a record to the topic, which is created if necessary."""
+    """Write one record like `write_values`."""
+    write_values(cluster, {key: value})
+
+
+def write_values(cluster: Cluster, values: Mapping[bytes, bytes | None]) -> None:
+    """Write records to the topic, which is created if necessary."""
     if FLOW_TOPIC not in backend_of(cluster).topics:
         DerivedTopics(cluster).create(FLOW_TOPIC, 1, COMPACTED)
     with cluster.producer(
         max_block_ms=TIMEOUT_MS, request_timeout_ms=TIMEOUT_MS, delivery_timeout_ms=2 * TIMEOUT_MS
     ) as producer:
-        producer.send(FLOW_TOPIC, value, key=key).result()
+        for sent in [producer.send(FLOW_TOPIC, value, key=key) for key, value in values.items()]:
+            sent.result()
 
 
 def latest_values(cluster: Cluster) -> dict[bytes | None, bytes | None]:

@@ -6,7 +6,7 @@
 A sink is a function that returns once the records passed to it are durable. An offset is therefore never
 committed before its records are stored, and the last batch is redelivered after a crash. A sink that stores
 positions in the same transaction as its records receives no duplicates. Its positions are authoritative, and
-the group's offsets only follow them, except after `reset_offsets`.
+the group's offsets only follow them, except after `reset_offsets` or a restore (see `sink_positions.py`).
 
 A sink that writes one file per call sets its batch size with `batch_limits`. Records are buffered here,
 uncommitted, until a limit is reached. Other sinks get batches that take them about a second (see `pacing`).
@@ -24,8 +24,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.cluster.timelines import Timelines
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
+from streamlog.client.groups.consumer_group import SINK_PREFIX, committed_with_metadata
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
@@ -33,6 +34,7 @@ from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_a
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
+from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
 
@@ -75,6 +77,8 @@ class SinkConnector(Connector):
         self._consumer: Consumer | None = None
         self._group_id = SINK_PREFIX + name
         self._history = OffsetHistory(cluster, self._group_id)
+        self._timelines = Timelines(cluster)
+        self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
         self._batch: list[Record] = []
         self._batch_bytes = 0
         self._batch_since_ms = 0
@@ -99,8 +103,8 @@ class SinkConnector(Connector):
         self._sent_letters.clear()
         if self._sink.keeps_positions:
             with closing(self._sink):
-                self._sink.positions()
-                self._sink.write([], {self._place(tp): offset for tp, offset in moved.items()})
+                self._positions.load()
+                self._sink.write([], self._positions.keys(moved))
 
     def ask_to_stop(self) -> None:
         super().ask_to_stop()
@@ -111,19 +115,22 @@ class SinkConnector(Connector):
     def _group(self) -> ConsumerGroup:
         return self.cluster.consumer_group(self._group_id, self.topics)
 
-    def _place(self, tp: TopicPartition) -> str:
-        """Return a partition's position key. It includes the topic ID, so a recreated topic starts over."""
-        return f"{self.name} {tp} {self.cluster.topic(tp.topic).topic_id}"
-
     def _origins(self, records: list[Record]) -> list[str]:
         """Return the `places` argument of `write_from`.
 
-        The strings omit the connector's name, so that another connector produces the same output.
+        The strings omit the connector's name, so that another connector produces the same output. They include
+        the timeline of a record that was written after a restore, because its offset may have been used before.
         """
         known: dict[tuple[str, int], str] = {}
         for place in {(record.topic, record.partition) for record in records}:
             known[place] = f"{place[0]}-{place[1]}-{self.cluster.topic(place[0]).topic_id[:ID_CHARACTERS]}"
-        return [known[record.topic, record.partition] for record in records]
+        origins = [known[record.topic, record.partition] for record in records]
+        starts = {place: self._timelines.starts(*place) for place in known}
+        for index, record in enumerate(records if any(starts.values()) else ()):
+            place = record.topic, record.partition
+            if timelines := [name for name, start in starts[place].items() if start <= record.offset]:
+                origins[index] += f".{timelines[-1]}"
+        return origins
 
     # -- connector thread ------------------------------------------------------------------------------------
 
@@ -180,16 +187,10 @@ class SinkConnector(Connector):
                 self._batch = records  # retry only when it has doubled, so that the cost stays linear
                 continue
             if not records:
-                if not self._batch and engine_of(consumer).commits.has_moved:
-                    if (
-                        self._sink.keeps_positions and self.missed > missed
-                    ):  # or the next start reports it again
-                        missed = self.missed
-                        self._sink.write(
-                            [], {self._place(tp): consumer.position(tp) for tp in consumer.assignment}
-                        )
+                if not self._batch:
                     with suppress(CommitFailedError):  # no record depends on it
-                        consumer.commit()  # past transaction markers and deleted records
+                        self._commit_idle(consumer, has_missed=self.missed > missed)
+                    missed = self.missed
                 if is_at_end:
                     return
                 continue
@@ -200,9 +201,21 @@ class SinkConnector(Connector):
             self.succeed(len(self._batch))
 
     def _commit(self, consumer: Consumer) -> None:
-        consumer.commit()
-        if not self._sink.keeps_positions:
+        if self._sink.keeps_positions:
+            self._positions.commit(consumer)
+        else:
+            consumer.commit()
             self._history.on_commit()
+
+    def _commit_idle(self, consumer: Consumer, has_missed: bool) -> None:
+        """Commit past transaction markers and deleted records."""
+        has_moved = engine_of(consumer).commits.has_moved
+        if self._sink.keeps_positions:
+            if has_moved and has_missed:  # or the next start reports the gap again
+                self._sink.write([], self._positions.offer(consumer, consumer.assignment))
+            self._positions.commit(consumer)
+        elif has_moved:
+            consumer.commit()
 
     def _deliver(
         self,
@@ -344,7 +357,7 @@ class SinkConnector(Connector):
         assert self._consumer is not None
         # The batch has all polled records. The positions are also past any transaction markers that follow them.
         partitions = [TopicPartition(*place) for place in dict.fromkeys(map(_partition_of, records))]
-        positions = {self._place(tp): self._consumer.position(tp) for tp in partitions}
+        positions = self._positions.offer(self._consumer, partitions)
         while True:
             try:
                 if may_wait:
@@ -412,24 +425,11 @@ class SinkConnector(Connector):
         """Seek to the positions stored in the target system."""
         assert self._consumer is not None
         self._discard_buffered(partitions)
-        stored = dict(self._sink.positions())
-        self._sink.check_written_records(self.name, self._written_records(dict(stored)))
-        commits = committed_with_metadata(self._group(), partitions)
-        if reset := {tp: commit.offset for tp, commit in commits.items() if commit.metadata == RESET}:
-            positions = {self._place(tp): offset for tp, offset in reset.items()}
-            self._sink.write([], positions)
-            self._consumer.commit(reset)  # before any record is written, so that the reset applies only once
-            stored |= positions
-        for tp in partitions:
-            offset = stored.get(self._place(tp))
-            if offset is None and tp in commits:
-                offset = min(
-                    commits[tp].offset, self._consumer.beginning_offsets([tp])[tp]
-                )  # a gap is reported
-            if offset is not None:
-                self._consumer.seek(tp, offset)
+        self._positions.load()
+        self._sink.check_written_records(self.name, self._written_records())
+        self._positions.resume(self._consumer, partitions, committed_with_metadata(self._group(), partitions))
 
-    def _written_records(self, stored: Mapping[str, int]) -> Iterator[list[Record] | None]:
+    def _written_records(self) -> Iterator[list[Record] | None]:
         """Yield the records before the stored positions as the sink receives them, and `None` for deleted ones."""
         with self.cluster.consumer(
             isolation_level="read_committed", auto_offset_reset="earliest"
@@ -438,7 +438,7 @@ class SinkConnector(Connector):
                 partition.topic_partition for name in self.topics for partition in self.cluster.topic(name)
             ]
             for tp, end in consumer.end_offsets(partitions).items():
-                end = min(end, stored.get(self._place(tp), 0))
+                end = min(end, self._positions.stored_offset(tp))
                 consumer.assign([tp])
                 if end and consumer.beginning_offsets([tp])[tp]:
                     yield None
