@@ -39,6 +39,7 @@ from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
 from streamlog.runtime import WARNING, Logger
+from streamlog.runtime.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -258,7 +259,9 @@ class Worker:
     # -- running ---------------------------------------------------------------------------------------------
 
     def run(self, stop_at_end: bool = False) -> None:
-        """Block until Ctrl-C is pressed or all connectors have ended, then close the worker.
+        """Block until Ctrl-C, SIGTERM or the end of all connectors, then close the worker.
+
+        The current batches are finished first. After SIGTERM, this raises SystemExit.
 
         Args:
             stop_at_end: Stop once all available data has been copied. A standby first waits for the process
@@ -269,13 +272,15 @@ class Worker:
         """
         if stop_at_end:
             self.end()
-        try:
-            while not self.wait(None):
+        terminated = runtime_of(self._cluster).waiter()
+        with ended_by_sigterm(terminated.set):
+            try:
+                while not (self.wait(0) or terminated.wait(POLL_MS)):
+                    pass
+            except KeyboardInterrupt:
                 pass
-        except KeyboardInterrupt:
-            pass
-        self.close()
-        self.check()
+            self.close()
+            self.check()
 
     def end(self) -> None:
         """Ask connectors to finish once they have copied all available data: sources first, then sinks.
