@@ -10,9 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import Record, connectors
-from streamlog.client.cluster.letters import ERROR_HEADER
 from streamlog.errors import StreamlogError
-from streamlog.errors.tracebacks import TRACEBACK_BYTES_MAX, shortened
 from streamlog.runtime import Runtime
 from streamlog.ui.browsing.values import decode, preview
 from streamlog.ui.formatting import visible
@@ -29,6 +27,9 @@ FORMATS_MAX: Final = 50
 FORMAT_MS: Final = 60_000
 LETTERS_MAX: Final = 10_000
 EXAMPLES_MAX: Final = 10
+FACT_BYTES_MAX: Final = 16_000
+"""Enough for streamlog's tracebacks. Other programs may write longer ones."""
+_ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 _CONNECT_NAMES: Final = {
     "exception.class.name": "exception",
     "exception.message": "message",
@@ -84,11 +85,9 @@ class ContentsSample(msgspec.Struct, frozen=True):
 
 def error_facts(record: Record) -> dict[str, str]:
     """Return the error headers of a dead letter, under the names that streams applications give them."""
-    matches = ((ERROR_HEADER.fullmatch(name), value) for name, value in record.headers)
+    matches = ((_ERROR_HEADER.fullmatch(name), value) for name, value in record.headers)
     return {
-        _CONNECT_NAMES.get(match[1], match[1]): shortened(value or b"", TRACEBACK_BYTES_MAX).decode(
-            errors="replace"
-        )
+        _CONNECT_NAMES.get(match[1], match[1]): (value or b"")[:FACT_BYTES_MAX].decode(errors="replace")
         for match, value in matches
         if match
     }
@@ -97,7 +96,7 @@ def error_facts(record: Record) -> dict[str, str]:
 def traceback_of(record: Record) -> str:
     """Return a dead letter's traceback for a page, or an empty string if it has none."""
     text = error_facts(record).get("stacktrace", "")
-    return visible(connectors.without_passwords(text), 2 * TRACEBACK_BYTES_MAX)
+    return visible(connectors.without_passwords(text), FACT_BYTES_MAX)
 
 
 def read_letters(cluster: Cluster, topic: str) -> Letters:
