@@ -32,10 +32,10 @@ from streamlog.sql.functions.types import (
     NUMBERS,
     TEMPORAL,
     UNKNOWN,
-    type_of_decimal,
     type_of_value,
 )
 from streamlog.sql.lexer import words_of
+from streamlog.values.numbers import digits_of
 
 apilevel: Final = "2.0"
 threadsafety: Final = 2
@@ -167,11 +167,9 @@ def _described(name: str, type: ColumnType, values: list[Any]) -> tuple[Any, ...
     """Describe a column. polars needs decimals of at most 38 digits."""
     code, precision, scale = _type_code(type, values), type.precision, type.scale
     if code == "DECIMAL" and (precision is None or precision > DIGITS_MAX):
-        found = [Decimal(value) for value in values if isinstance(value, (int, Decimal))]
-        types = [type_of_decimal(value) for value in found if value.is_finite()]
-        whole = max([(own.precision or 0) - (own.scale or 0) for own in types], default=0)
+        whole, needed = digits_of(Decimal(value) for value in values if isinstance(value, (int, Decimal)))
         if scale is None or whole + scale > DIGITS_MAX:
-            scale = max([own.scale or 0 for own in types], default=0)
+            scale = needed
         precision = max(DIGITS_MAX, whole + scale)
     return name, code, None, None, precision, scale, None
 

@@ -20,6 +20,8 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from streamlog.values.inference import KINDS, MIXED, common_kind, nested_columns
+
 _DIGITS_MAX: Final = 38
 """The precision of decimal128. DuckDB and polars cannot read wider decimals."""
 _SCALARS: Final[dict[str, tuple[str, set[type]]]] = {
@@ -58,14 +60,15 @@ class ColumnType(Protocol):
 def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_strict: bool) -> Any:
     """Build an array with the `pyarrow` module `arrow`. Unless `is_strict`, inferred types take precedence."""
     invalid = (arrow.ArrowException, OverflowError, TypeError)
-    if declared is not None and declared.contains("DOUBLE") and _has_decimals(values):
+    classes = [set(map(type, column)) for _, column in nested_columns(values)]
+    if declared is not None and declared.contains("DOUBLE") and Decimal in chain(*classes):
         # The average of DECIMAL values is exact until here. `Rows.arrow` keeps it if a decimal128 can hold it.
         with suppress(*invalid):
             exact = None if is_strict else arrow.array(values, _arrow_type(arrow, values, declared, False))
             if exact is not None and "decimal256" not in str(exact.type):
                 return exact
         values = [_with_doubles(value, declared) for value in values]
-    if not _is_mixed(values):
+    if not any(map(_is_misread, classes)):
         with suppress(*invalid):
             return arrow.array(values, _arrow_type(arrow, values, declared, is_strict))
         with suppress(*invalid):
@@ -76,17 +79,10 @@ def array_of(arrow: Any, values: list[Any], declared: ColumnType | None, is_stri
     return arrow.array(list(map(_string, values)), arrow.string())
 
 
-def _is_mixed(values: list[Any]) -> bool:
-    """Return whether Arrow would take integers for times or strings for bytes, at any depth."""
-    kinds = set(map(type, values))
-    if {str, bytes} <= kinds or (int in kinds and not kinds.isdisjoint((date, time, datetime))):
-        return True
-    return any(map(_is_mixed, _children(values, kinds)))
-
-
-def _has_decimals(values: list[Any]) -> bool:
-    kinds = set(map(type, values))
-    return Decimal in kinds or any(map(_has_decimals, _children(values, kinds)))
+def _is_misread(classes: set[type]) -> bool:
+    """Return whether Arrow might take numbers for times, or strings for bytes."""
+    kinds = {KINDS[one] for one in classes if one in KINDS}
+    return bool(kinds & {"bytes", "date", "time", "timestamp"}) and common_kind(kinds) == MIXED
 
 
 def _with_doubles(value: Any, declared: ColumnType | None) -> Any:
@@ -103,19 +99,8 @@ def _with_doubles(value: Any, declared: ColumnType | None) -> Any:
 
 def _has_gaps(values: list[Any]) -> bool:
     """Return whether the dicts at some position differ in their names."""
-    names = {frozenset(value) for value in values if type(value) is dict}
-    return len(names) > 1 or any(map(_has_gaps, _children(values, set(map(type, values)))))
-
-
-def _children(values: list[Any], kinds: set[type]) -> list[list[Any]]:
-    """Return a column with the elements of the lists, or one for each name in the dicts."""
-    if list in kinds:
-        return [list(chain.from_iterable(value for value in values if type(value) is list))]
-    fields: dict[str, list[Any]] = {}
-    for value in values if dict in kinds else ():
-        for name, item in value.items() if type(value) is dict else ():
-            fields.setdefault(name, []).append(item)
-    return list(fields.values())
+    columns = (column for _, column in nested_columns(values))
+    return any(len({frozenset(value) for value in column if type(value) is dict}) > 1 for column in columns)
 
 
 def _with_decimals(value: Any) -> Any:

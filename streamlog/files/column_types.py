@@ -40,6 +40,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.files.number_cells import parse_number
+from streamlog.values.inference import INTEGERS
 from streamlog.values.times import parse_date, parse_time, parse_timestamp
 
 HEADER: Final = "streamlog.column-types"
@@ -47,13 +48,17 @@ HEADER: Final = "streamlog.column-types"
 NUMBERS: Final = ("integer", "decimal", "double")
 DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
-INTEGERS: Final = range(-(1 << 63), 1 << 63)
 IEEE_DOUBLE: Final = "double:ieee"
 SCHEMA_TYPES: Final = {
     "boolean": "boolean", "int": "integer", "long": "integer", "ulong": "decimal", "double": IEEE_DOUBLE,
     "decimal": "decimal", "date": "date", "time": "time", "timestamp": "timestamptz", "local": "timestamp",
 }  # fmt: skip
 """The type for each kind of `values.shapes` that is neither a string nor nested."""
+ARROW_TYPES: Final = {
+    "boolean": "bool", "integer": "int64", "double": "double", "date": "date32", "time": "time64[us]",
+    "timestamp": "timestamp[us]", "timestamptz": "timestamp[us, tz=UTC]",
+}  # fmt: skip
+"""The Arrow type for each type that has no parameters. The Parquet sink stores these names with its positions."""
 DECIMAL_MARKS: Final = (".", ",")
 DATE_ORDERS: Final = ("dmy", "mdy", "ymd")
 BOOLEANS: Final = {"true": True, "false": False, "yes": True, "no": False}
@@ -109,15 +114,6 @@ def types_of(headers: Iterable[tuple[str, bytes | None]]) -> ColumnTypes | None:
         if name == HEADER and value:
             return column_types(value)
     return None
-
-
-def common_type(first: str, second: str) -> str:
-    """Return the narrowest type for a column that has values of both types."""
-    if first == second:
-        return first
-    if first in NUMBERS and second in NUMBERS:
-        return max(first, second, key=NUMBERS.index)
-    return "timestamp" if {first, second} == {"date", "timestamp"} else "string"
 
 
 def is_spec(spec: str) -> bool:

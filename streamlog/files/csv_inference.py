@@ -28,13 +28,13 @@ from streamlog.files.column_types import (
     DATE_ORDERS,
     DATES,
     DECIMAL_MARKS,
-    INTEGERS,
     MISSING,
     NUMBERS,
     converter,
 )
 from streamlog.files.csv_options import ALL_COLUMNS, CsvOptions
 from streamlog.files.number_cells import is_identifier, parse_number
+from streamlog.values.inference import INTEGERS, LONG, common_kind
 from streamlog.values.times import parse_date, parse_time, parse_timestamp
 
 _SAMPLE_CELLS: Final = 30
@@ -390,7 +390,7 @@ def _read(family: str, before: Column, spelling: str | None, cells: list[str]) -
 
 
 def _read_numbers(before: Column, mark: str | None, cells: list[str]) -> tuple[Column, list[str]]:
-    kinds = {before.kind}
+    kinds = {before.kind or "integer"}
     is_plain, unit, misfits = not before.spelling, before.unit, []
     for cell in cells:
         number = (
@@ -411,10 +411,7 @@ def _read_numbers(before: Column, mark: str | None, cells: list[str]) -> tuple[C
         kinds.add("double")
         # 5 among percentages could mean 5% or 500%.
         misfits += [cell for cell in cells if "%" not in cell and cell != "0"]
-    if {"long", "double"} <= kinds:
-        kinds.add("decimal")
-    kind = next((kind for kind in ("decimal", "double") if kind in kinds), "integer")
-    return Column(kind, "" if is_plain else mark or ".", unit), misfits
+    return Column(common_kind(kinds), "" if is_plain else mark or ".", unit), misfits
 
 
 def _agrees(unit: str, known: str, is_new: bool) -> bool:
@@ -423,10 +420,7 @@ def _agrees(unit: str, known: str, is_new: bool) -> bool:
 
 
 def _number_kind(literal: str) -> str | None:
-    """Return the narrowest type that keeps all digits of a number, or None if there is none.
-
-    "long" is an integer that a double would round.
-    """
+    """Return the narrowest kind that keeps all digits of a number, or None if there is none."""
     if "e" in literal or "E" in literal:
         return "double" if math.isfinite(float(literal)) else None
     if len(literal) > _DECIMAL_DIGITS_MAX:
@@ -434,7 +428,7 @@ def _number_kind(literal: str) -> str | None:
     _, point, fraction = literal.partition(".")
     if not point:
         integer = int(literal)
-        return None if integer not in INTEGERS else "integer" if float(integer) == integer else "long"
+        return None if integer not in INTEGERS else "integer" if float(integer) == integer else LONG
     value = float(literal)
     is_kept = repr(value) == literal.rstrip("0") or f"{value:.{len(fraction)}f}" == literal
     return "double" if is_kept else "decimal"

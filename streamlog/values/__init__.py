@@ -4,6 +4,7 @@
 |---|---|
 | `times` | how a date or time is parsed |
 | `shapes` | the logical types, the common type of two, and reading a value as another version |
+| `inference` | the kind of column that holds the values of a field without a schema |
 | `versions` | the aliases, enum values and defaults that versions take from their history |
 | `branches` | which record of a union a value is |
 | `numbers` | exact arithmetic, and whether a conversion changes a number |

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable, Iterator
 from decimal import ROUND_HALF_UP, Context, Decimal
 from math import inf, isfinite
 from typing import Any, Final
@@ -32,6 +33,13 @@ def is_exact(number: Decimal | int) -> bool:
     if ENCODER.encode(rounded) == literal.encode():  # much faster than `repr`
         return True
     return Decimal(repr(rounded)) == number or Decimal(f"{rounded:.17g}") == number
+
+
+def digits_of(numbers: Iterable[Decimal]) -> tuple[int, int]:
+    """Return the digits that a decimal type needs before and after the point to hold all finite `numbers`."""
+    sizes = [(one.adjusted() + 1, -int(one.as_tuple().exponent)) for one in numbers if one.is_finite()]
+    before, after = map(max, zip((0, 0), *sizes, strict=True))
+    return before, after
 
 
 def decimal_from_bytes(unscaled: bytes, scale: int) -> Decimal:
@@ -82,6 +90,19 @@ def _without_zeros(number: Decimal) -> Decimal:
         return number
     text = f"{number:f}" if number else "0"
     return Decimal(text.rstrip("0").rstrip(".") if "." in text else text)
+
+
+def paired_scalars(given: Any, converted: Any) -> Iterator[tuple[Any, Any]]:
+    """Yield each scalar within the result of a conversion, after the value that it came from."""
+    if isinstance(given, list) and isinstance(converted, list):
+        for old, new in zip(given, converted, strict=False):
+            yield from paired_scalars(old, new)
+    elif isinstance(given, dict) and isinstance(converted, dict):
+        by_name = {str(name).upper(): item for name, item in given.items()}
+        for name, new in converted.items():
+            yield from paired_scalars(given.get(name, by_name.get(str(name).upper())), new)
+    else:
+        yield given, converted
 
 
 def is_altered(given: Any, converted: Any) -> bool:

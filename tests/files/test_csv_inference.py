@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from streamlog.files.column_types import HEADER, column_types, common_type, types_of
+from streamlog.files.column_types import HEADER, column_types, types_of
 from tests.files.csv_reading import Reading, column
 
 MARCH = [date(2024, 3, 1), date(2024, 3, 31)]
@@ -248,9 +248,3 @@ def test_foreign_or_malformed_header_loses_nothing() -> None:
         assert column_types(header).convert({"a": "1"}) == {"a": "1"}
     types = types_of([(HEADER, b'{"a":"integer","b":"date","c":"double"}')])
     assert types is not None and types.convert({"a": [1], "b": "soon"}) == {"a": [1], "b": "soon"}
-
-
-def test_common_type() -> None:
-    assert common_type("integer", "double") == common_type("double", "decimal") == "double"
-    assert common_type("date", "timestamp") == "timestamp"
-    assert common_type("timestamp", "timestamptz") == common_type("integer", "boolean") == "string"

@@ -1,6 +1,6 @@
 """Send the values of one field through each output that infers its type, and describe the result in one line.
 
-`python -m tests.values.outputs` prints the table `inferred_types.txt` for the version that it imports.
+`python -m tests.values.outputs` prints a table of the results. Given such a table, it prints only the differences.
 """
 
 from __future__ import annotations
@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import logging
 import sqlite3
+import sys
 import warnings
 from contextlib import closing, contextmanager
 from itertools import product
@@ -163,10 +164,10 @@ def results(case: tuple[str, ...]) -> dict[str, str]:
     return together | {f"{name}/split": result for name, result in split.items()}
 
 
-def formatted(case: tuple[str, ...]) -> str:
+def formatted(case: tuple[str, ...], results: dict[str, str]) -> str:
     """Return the entry of a case. Outputs with the same result share a line, and `name/both` includes the split."""
     by_result: dict[str, list[str]] = {}
-    for name, result in results(case).items():
+    for name, result in results.items():
         names = by_result.setdefault(result, [])
         if (plain := name.removesuffix("/split")) in names:
             names[names.index(plain)] = f"{plain}/both"
@@ -190,5 +191,9 @@ def parsed(table: str) -> dict[tuple[str, ...], dict[str, str]]:
 
 
 if __name__ == "__main__":
+    known = parsed(Path(sys.argv[1]).read_text()) if sys.argv[1:] else {}
     for case in CASES:
-        print(formatted(case))
+        if new := {
+            name: text for name, text in results(case).items() if text != known.get(case, {}).get(name)
+        }:
+            print(formatted(case, new))

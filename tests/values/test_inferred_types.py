@@ -1,7 +1,12 @@
-"""Each output gives a field the type and values that release 816661c3 gave it, as `inferred_types.txt` lists them."""
+"""Each output gives a field the type and values that release 816661c3 gave it, as `inferred_types.txt` lists them.
+
+`changed_types.txt` has the results that differ. Each replaces an error, or a number that was changed silently.
+"""
 
 from __future__ import annotations
 
+import json
+from decimal import Decimal
 from pathlib import Path
 
 import pytest
@@ -11,6 +16,7 @@ pytest.importorskip("sqlalchemy")
 from tests.values import outputs
 
 RELEASED = outputs.parsed(Path(__file__).with_name("inferred_types.txt").read_text())
+CHANGED = outputs.parsed(Path(__file__).with_name("changed_types.txt").read_text())
 QUICK = {"1", outputs.LONG, "0.5", '"x"', '{"a":1}', '{"a":"x"}'}
 CASES = [
     pytest.param(case, id=" ".join(case), marks=() if {*case} <= QUICK else pytest.mark.long)
@@ -20,4 +26,26 @@ CASES = [
 
 @pytest.mark.parametrize("case", CASES)
 def test_results_are_those_of_the_release(case):
-    assert outputs.results(case) == RELEASED[case]
+    assert outputs.results(case) == RELEASED[case] | CHANGED.get(case, {})
+
+
+def is_lossless(case, result):
+    """Return whether a result has the numbers of a case. JSON fractions may be read as doubles."""
+    stored = json.loads(result[result.index(" [") :].replace('"Decimal ', '"'))
+    return all(
+        Decimal(value) == Decimal(given) if given.lstrip("-").isdigit() else float(value) == float(given)
+        for given, value in zip(case, stored, strict=True)
+        if given != "null"
+    )
+
+
+def test_only_errors_and_wrong_results_have_changed():
+    for case, results in CHANGED.items():
+        for output, result in results.items():
+            released = RELEASED[case][output]
+            if released == outputs.ERROR:
+                assert result.endswith(outputs.WARNS) or is_lossless(case, result), (case, output)
+            else:  # Arrow took a number for a time or rounded it, without a warning
+                assert "arrow" in output or "table" in output
+                assert case[1].startswith(("double:", "decimal:")) or case[1] == f"integer:{outputs.LONG}"
+                assert result.endswith(outputs.WARNS) and not released.endswith(outputs.WARNS)

@@ -9,7 +9,9 @@ Invariants:
  2. Strings remain strings, unless the record was read from CSV and has column types (see `arrow_csv`). By
     default, Arrow would parse "2024-01-01" as a timestamp.
  3. Values that have a registered schema get its types (see `schemas.arrow`).
- 4. A conversion error reports the offset of the first record that cannot be converted.
+ 4. A field whose values have no common kind (see `values.inference`) becomes text, with a warning. Such fields
+    are searched for only after a conversion has failed.
+ 5. A conversion error reports the offset of the first record that cannot be converted.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ import warnings
 from bisect import bisect_left
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from datetime import datetime
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final
@@ -32,7 +35,8 @@ from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.record import Headers, TopicPartition
-from streamlog.values.numbers import DECODER
+from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
+from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -45,6 +49,7 @@ _ADVICE: Final = {
     "bytes": 'pass key="bytes" to read keys as raw bytes',
 }
 _check_json = msgspec.json.Decoder(msgspec.Raw).decode
+_decode_verbatim = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 
 Newest = dict[int, set[int]]
 """For each partition, the offsets of the records that are the latest for their key and have a value."""
@@ -84,6 +89,8 @@ class TopicView:
         self._cluster, self._topic_ids = cluster, topic_ids(cluster, [name]) if cluster is not None else {}
         self._latest, self._partitions = latest, count
         self._csv, self._has_rounded = CsvColumns(self._arrow), False
+        self._mixed: set[Path] = set()
+        self._conversion_errors = (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
         self._registered: Any = None
         if cluster is not None and may_have_schemas(cluster):  # a higher layer, loaded like a plug-in
             self._registered = import_module("streamlog.schemas.arrow").RegisteredColumns(
@@ -107,9 +114,9 @@ class TopicView:
         if self._latest:
             newest = self._newest(parts)
             parts = [kept for part in parts if (kept := _only(part, newest))]
-        blocks = [self._observed(part) for part in parts]
-        self._csv.warn_of_conflicts()
-        return self._flat(self._joined(blocks), [headers for part in parts for headers in part.headers or ()])
+        blocks = list(map(self._promoted, parts, self._observed(lambda: parts, len(parts))))
+        table = self._arrow.concat_tables([self._schema.empty_table(), *blocks])
+        return self._flat(table, [headers for part in parts for headers in part.headers or ()])
 
     def batches(self) -> Any:
         """Return a reader that yields the selected records in blocks.
@@ -119,10 +126,8 @@ class TopicView:
         self._find_schemas(self._parts())
         newest = self._newest(self._parts()) if self._latest else None
         if self._value == "json":
-            for part in self._parts():
-                self._observed(part if newest is None else _only(part, newest))
-            self._csv.warn_of_conflicts()
-        schema = self._flat(self._joined([]), []).schema
+            self._observed(lambda: self._parts(newest), 0)
+        schema = self._flat(self._schema.empty_table(), []).schema
         return self._arrow.RecordBatchReader.from_batches(schema, self._batches(newest))
 
     def _find_schemas(self, parts: Iterable[Columns]) -> None:
@@ -141,15 +146,15 @@ class TopicView:
         }
 
     def _batches(self, newest: Newest | None) -> Iterator[Any]:
-        for part in self._parts():
-            wanted = part if newest is None else _only(part, newest)
-            yield from self._flat(self._joined([self._convert(wanted)]), wanted.headers or ()).to_batches()
+        for part in self._parts(newest):
+            yield from self._flat(self._promoted(part, self._convert(part)), part.headers or ()).to_batches()
 
-    def _parts(self) -> Iterator[Columns]:
+    def _parts(self, newest: Newest | None = None) -> Iterator[Columns]:
         if not self._ranges:
             return
         with self._make_consumer() as consumer:
-            yield from self._read(consumer)
+            for part in self._read(consumer):
+                yield part if newest is None else _only(part, newest)
 
     def _read(self, consumer: Consumer) -> Iterator[Columns]:
         reject_recreated_topics(consumer)
@@ -171,11 +176,23 @@ class TopicView:
 
     # -- converting a block of records to a table ------------------------------------------------------------
 
-    def _observed(self, part: Columns) -> Any:
-        """Convert records to a table, and merge their CSV column types with those of the earlier blocks."""
-        block = self._convert(part)
-        self._csv.observe(block.column("value"), part.headers or ())
-        return block
+    def _observed(self, parts: Callable[[], Iterable[Columns]], kept_max: int) -> Iterable[Any]:
+        """Convert all records to find the types of the columns, and return up to `kept_max` blocks."""
+        blocks, empty = deque[Any](maxlen=kept_max), self._schema
+        try:
+            for part in parts():
+                blocks.append(block := self._convert(part))
+                self._csv.observe(block.column("value"), part.headers or ())
+        except DeserializationError:
+            if self._mixed or self._value != "json" or not (mixed := _mixed_paths(parts())):
+                raise
+            self._mixed, self._schema, self._csv = mixed, empty, CsvColumns(self._arrow)
+            return self._observed(parts, kept_max)
+        for name in sorted(".".join(filter(None, path)) or "value" for path in self._mixed):
+            message = f"field {name!r} has become text, because no Arrow type holds all its values"
+            warnings.warn(message, stacklevel=5)
+        self._csv.warn_of_conflicts()
+        return blocks
 
     def _convert(self, part: Columns) -> Any:
         """Convert records to a table and merge its schema with those of the earlier blocks.
@@ -183,42 +200,17 @@ class TopicView:
         Raise DeserializationError if a record cannot be converted.
         """
         try:
-            return self._unified(part)
+            block, self._schema = self._unified(part)
+            return block
         except self._conversion_errors as error:
             if not is_fault_of_record(error):
                 raise
             # If a prefix fails, every longer prefix fails too, so bisection finds the first bad record.
-            valid, count = 0, len(part)
-            while count - valid > 1:
-                middle = (valid + count) // 2
-                if self._can_convert(part.between(0, middle)):
-                    valid = middle
-                else:
-                    count = middle
-            self._raise_unconvertible(part.between(0, count))
-            raise
-
-    @property
-    def _conversion_errors(self) -> tuple[type[Exception], ...]:
-        return (self._arrow.ArrowException, msgspec.MsgspecError, ValueError)
-
-    def _can_convert(self, part: Columns) -> bool:
-        before = self._schema
-        try:
-            self._unified(part)
-            return True
-        except self._conversion_errors:
-            return False
-        finally:
-            self._schema = before
-
-    def _raise_unconvertible(self, part: Columns) -> None:
-        """Raise DeserializationError for the last record of `part`, which cannot be converted."""
-        try:
-            self._unified(part)
-        except self._conversion_errors as error:
-            reason = str(error).rpartition("Unable to merge: ")[2].partition(" in row ")[0]
-            offset = part.offsets[-1]
+            index = bisect_left(
+                range(len(part) - 1), True, key=lambda last: bool(self._error_up_to(part, last))
+            )
+            cause, offset = self._error_up_to(part, index) or error, part.offsets[index]
+            reason = str(cause).rpartition("Unable to merge: ")[2].partition(" in row ")[0]
             raise DeserializationError(
                 f"record {offset} of {part.topic}-{part.partition} cannot be converted to Arrow: {reason}; "
                 f"{_ADVICE[self._value]}",
@@ -226,16 +218,29 @@ class TopicView:
                 partition=part.partition,
                 offset=offset,
                 next_offset=offset + 1,
-            ) from error
+            ) from cause
 
-    def _unified(self, part: Columns) -> Any:
+    def _error_up_to(self, part: Columns, last: int) -> Exception | None:
+        try:
+            self._unified(part.between(0, last + 1))
+        except self._conversion_errors as error:
+            return error
+        return None
+
+    def _unified(self, part: Columns) -> tuple[Any, Any]:
         block = self._block(part)
-        self._schema = self._arrow.unify_schemas([self._schema, block.schema], promote_options="permissive")
-        return block
+        return block, self._arrow.unify_schemas([self._schema, block.schema], promote_options="permissive")
 
-    def _joined(self, blocks: list[Any]) -> Any:
-        """Concatenate blocks under the unified schema, promoting integers to floats where necessary."""
-        return self._arrow.concat_tables([self._schema.empty_table(), *blocks], promote_options="permissive")
+    def _promoted(self, part: Columns, block: Any) -> Any:
+        """Give the block of `part` the unified schema, promoting integers to floats where necessary."""
+        try:
+            return self._arrow.concat_tables(
+                [self._schema.empty_table(), block], promote_options="permissive"
+            )
+        except self._arrow.ArrowInvalid:  # only the parser rounds large integers
+            field = self._schema.field("value")
+            values = self._parsed(part.values or [], self._arrow.schema([field]))
+            return block.set_column(len(RECORD_COLUMNS), field, values)
 
     def _block(self, part: Columns) -> Any:
         arrow, count = self._arrow, len(part)
@@ -262,8 +267,8 @@ class TopicView:
         )
 
     def _string_or_binary(self, column: list[bytes | None] | None, kind: str) -> Any:
-        found = self._arrow.array(column, self._arrow.binary())
-        return found.cast(self._arrow.string()) if kind == "str" else found
+        array = self._arrow.array(column, self._arrow.binary())
+        return array.cast(self._arrow.string()) if kind == "str" else array
 
     def _parsed(self, values: list[bytes | None], types: Any = None) -> Any:
         if not values:
@@ -271,13 +276,17 @@ class TopicView:
         documents = [b"null" if value is None else value for value in values]
         if types is None:
             deque(map(_check_json, documents), maxlen=0)
+        if self._mixed:
+            documents = [
+                ENCODER.encode(_with_text(_decode_verbatim(data), self._mixed)) for data in documents
+            ]
         data = b'{"value":' + b'}\n{"value":'.join(documents) + b"}\n"
-        found = self._json.read_json(
+        table = self._json.read_json(
             self._arrow.BufferReader(data),
             read_options=self._json.ReadOptions(use_threads=False, block_size=len(data) + 1),
             parse_options=self._json.ParseOptions(newlines_in_values=True, explicit_schema=types),
         )
-        column = found.column("value")
+        column = table.column("value")
         as_text = self._without_times(column.type)
         if as_text != column.type:
             return self._parsed(values, self._arrow.schema([("value", as_text)]))
@@ -298,17 +307,11 @@ class TopicView:
 
     def _warn_of_rounding(self, documents: list[bytes], parsed: list[Any]) -> None:
         """Warn if an integer has changed, which happens in a column that also has fractions or exceeds int64."""
-        pairs = list(zip(map(DECODER.decode, documents), parsed, strict=True))
-        while pairs and not self._has_rounded:
-            given, found = pairs.pop()
-            if isinstance(given, dict):
-                pairs += [(item, found[name]) for name, item in given.items()]
-            elif isinstance(given, list):
-                pairs += zip(given, found, strict=True)
-            elif isinstance(given, int) and given != found:
+        for given, stored in paired_scalars(list(map(DECODER.decode, documents)), parsed):
+            if type(given) is int and type(stored) is float and given != stored and not self._has_rounded:
                 self._has_rounded = True
                 warnings.warn(
-                    f"Arrow rounds the integer {given} to {found:.0f}, because its column needs the type double; "
+                    f"Arrow rounds the integer {given} to {stored:.0f}, because its column needs the type double; "
                     'to keep all digits, use cluster.sql(...).arrow(), or pass value="str"',
                     stacklevel=2,
                 )
@@ -339,6 +342,29 @@ class TopicView:
                     name = f"value_{name}"
                 columns[name] = self._csv.convert(field.name, column, headers)
         return self._arrow.table(columns)
+
+
+def _mixed_paths(parts: Iterable[Columns]) -> set[Path]:
+    """Return the outermost positions at which JSON values have no common kind. Other values are ignored."""
+    kinds: dict[Path, set[str]] = {}
+    for part in parts:
+        values = []
+        for data in filter(None, part.values or ()):
+            with suppress(ValueError, msgspec.DecodeError, RecursionError):
+                values.append(DECODER.decode(data))
+        for path, column in nested_columns(values):
+            kinds.setdefault(path, set()).update(kinds_of(column))
+    mixed = {path for path, seen in kinds.items() if seen and common_kind(seen) == MIXED}
+    return {path for path in mixed if not any(path[:depth] in mixed for depth in range(len(path)))}
+
+
+def _with_text(value: Any, mixed: set[Path], path: Path = ()) -> Any:
+    """Replace the values at the `mixed` positions with their JSON, unless they are strings or null."""
+    if path in mixed:
+        return value if value is None or isinstance(value, str) else ENCODER.encode(value).decode()
+    if isinstance(value, dict):
+        return {name: _with_text(item, mixed, (*path, name)) for name, item in value.items()}
+    return [_with_text(item, mixed, (*path, None)) for item in value] if isinstance(value, list) else value
 
 
 def _pyarrow() -> tuple[Any, Any]:

@@ -9,14 +9,15 @@ from __future__ import annotations
 import warnings
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from datetime import date, datetime
 from decimal import Decimal
 from importlib import import_module
 from math import isfinite
 from typing import Any, Final
 
-from streamlog.files.column_types import ColumnTypes, common_type, types_of
+from streamlog.files.column_types import ARROW_TYPES, ColumnTypes, types_of
 from streamlog.record import Headers
+from streamlog.values.inference import MIXED, common_kind, promoted
+from streamlog.values.numbers import is_altered
 
 _DECIMAL128_DIGITS: Final = 38
 _DECIMAL256_DIGITS: Final = 76
@@ -43,7 +44,8 @@ class CsvColumns:
             for field, cells in zip(values.type, selected.flatten(), strict=True):
                 if field.type == self._arrow.string() and cells.null_count < len(cells):
                     kind = self._kind_of(field.name, cells, types)
-                    self._kinds[field.name] = common_type(self._kinds.get(field.name, kind), kind)
+                    kind = common_kind({self._kinds.get(field.name, kind), kind}, is_exact=False)
+                    self._kinds[field.name] = "string" if kind == MIXED else kind
 
     def _kind_of(self, name: str, cells: Any, types: ColumnTypes | None) -> str:
         if types is None or name not in types.types:
@@ -66,7 +68,7 @@ class CsvColumns:
             warnings.warn(
                 f"the CSV columns {', '.join(map(repr, names))} remain strings, because some of their values do "
                 "not fit the type of the others",
-                stacklevel=4,
+                stacklevel=5,
             )
 
     def convert(self, name: str, cells: Any, headers: Sequence[Headers]) -> Any:
@@ -91,8 +93,9 @@ class CsvColumns:
         encoded = cells.dictionary_encode()
         values = list(map(types.converters[name], encoded.dictionary.to_pylist()))
         if self._kinds[name] != types.types[name]:
-            widen = {"double": float, "decimal": Decimal, "timestamp": _midnight}[self._kinds[name]]
-            values = [None if value is None else widen(value) for value in values]  # type: ignore[operator]
+            exact, values = values, [promoted(value, self._kinds[name]) for value in values]
+            if is_altered(exact, values):
+                warnings.warn(f"Arrow rounds numbers of the CSV column {name!r} to doubles", stacklevel=1)
         return self._arrow.array(values, target).take(encoded.indices)
 
     def _cast(self, cells: Any, types: ColumnTypes, name: str) -> Any:
@@ -114,15 +117,10 @@ class CsvColumns:
             if before + after <= _DECIMAL128_DIGITS:
                 return arrow.decimal128(_DECIMAL128_DIGITS, after)
             return arrow.decimal256(_DECIMAL256_DIGITS, after)
-        return {
-            "boolean": arrow.bool_(),
-            "integer": arrow.int64(),
-            "double": arrow.float64(),
-            "date": arrow.date32(),
-            "time": arrow.time64("us"),
-            "timestamp": arrow.timestamp("us"),
-            "timestamptz": arrow.timestamp("us", "UTC"),
-        }[self._kinds[name]]
+        kind = self._kinds[name]
+        return (
+            arrow.timestamp("us", "UTC") if kind == "timestamptz" else arrow.type_for_alias(ARROW_TYPES[kind])
+        )
 
 
 def _groups(headers: Sequence[Headers]) -> Iterator[tuple[ColumnTypes | None, list[int] | None]]:
@@ -135,7 +133,3 @@ def _groups(headers: Sequence[Headers]) -> Iterator[tuple[ColumnTypes | None, li
     for index, header in enumerate(headers):
         rows.setdefault(by_headers[header], []).append(index)
     yield from rows.items()
-
-
-def _midnight(day: date) -> datetime:
-    return datetime(day.year, day.month, day.day)

@@ -8,19 +8,19 @@ Types are identified by the strings that are stored with a sink's positions.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import reduce
-from types import NoneType
 from typing import Any, Final
 
 from streamlog.connectors.databases.column_values import json_text
-from streamlog.values.numbers import is_exact
+from streamlog.files.column_types import ARROW_TYPES, SCHEMA_TYPES
+from streamlog.values.inference import INTEGERS, MIXED, common_kind, kind_of, kinds_of, promoted
+from streamlog.values.numbers import digits_of, is_exact
 from streamlog.values.shapes import TypeShape, widened
 
-INT64, DOUBLE, BOOL, STRING = "int64", "double", "bool", "string"
-DATE, TIME, TIMESTAMP, TIMESTAMPTZ = "date32", "time64[us]", "timestamp[us]", "timestamp[us, tz=UTC]"
+INT64, DOUBLE, STRING = "int64", "double", "string"
+TIMESTAMP, TIMESTAMPTZ = ARROW_TYPES["timestamp"], ARROW_TYPES["timestamptz"]
 DECIMAL: Final = "decimal:"
 """The prefix of decimal types, which is followed by the scale."""
 LARGE: Final = "decimal:large:"
@@ -34,41 +34,42 @@ PRECISION: Final = 38
 SCALE_MIN: Final = 18
 """The scale of a new decimal column, if its integer digits permit. It leaves room for most earlier floats."""
 
-_ACCEPTED: Final[dict[str, set[type]]] = {
-    INT64: {int},
-    DOUBLE: {int, float},
-    DECIMAL: {int, float, Decimal},
-    BOOL: {bool},
-    DATE: {date},
-    TIMESTAMP: {date, datetime},
-    TIME: {time},
-}
-"""The Python types that each column type accepts, narrowest first."""
-_DECLARED: Final = {
-    "boolean": BOOL, "int": INT64, "long": INT64, "double": DOUBLE, "date": DATE, "time": TIME,
-    "timestamp": TIMESTAMPTZ, "local": TIMESTAMP,
-}  # fmt: skip
+_KINDS: Final = {stored: kind for kind, stored in ARROW_TYPES.items()}
 
 
-def inferred_type(values: list[Any]) -> str | None:
-    """Return the narrowest type for the values, or `None` if they are all null."""
-    classes = set(map(type, values)) - {NoneType}
-    if not classes:
-        return None
-    kind = next((kind for kind, accepted in _ACCEPTED.items() if classes <= accepted), STRING)
-    if kind == DECIMAL:
-        return _decimal_type(_decimal(value) for value in values if value is not None)
-    if kind == TIMESTAMP:
-        zones = {getattr(value, "tzinfo", None) is not None for value in values if value is not None}
-        return STRING if len(zones) > 1 else TIMESTAMPTZ if True in zones else TIMESTAMP
-    return kind
+def inferred_type(values: list[Any], known: str | None = None) -> str | None:
+    """Return the narrowest type for the values, or `None` if they are all null.
+
+    The `known` type of an existing column is only widened. Values that no widening accommodates are ignored.
+    """
+    if not (kinds := kinds_of(values)):
+        return known
+    kind = common_kind(_compatible(known, kinds) if known else kinds)
+    if kind != "decimal":
+        return ARROW_TYPES.get(kind, known or STRING)
+    numbers = _decimals(values)
+    if known and known.startswith(DECIMAL) and digits_of(numbers)[1] <= _scale_of(known):
+        return known
+    return wider(known or INT64, _decimal_type(numbers))
+
+
+def exact_type(known: str, values: list[Any], is_fixed: bool) -> str:
+    """Return the decimal type that large integers among the values need, if it holds all numbers, or `known`."""
+    if known != INT64 and (known != DOUBLE or is_fixed):
+        return known
+    if is_fixed:  # the earlier files have an integer that a double would round
+        values = [*values, INTEGERS[-1]]
+    kinds = _compatible(known, set(map(kind_of, values)))
+    numbers = _decimals(values)
+    is_held = common_kind(kinds) == "decimal" and sum(digits_of(numbers)) <= PRECISION
+    return _decimal_type(numbers) if is_held else known
 
 
 def declared_type(shapes: list[TypeShape]) -> str | None:
     """Return the type for the versions of a schema's field, or `None` if it depends on the values."""
     shape = reduce(widened, shapes)
     if shape.kind not in ("decimal", "ulong"):
-        return _DECLARED.get(shape.kind, STRING)
+        return ARROW_TYPES.get(SCHEMA_TYPES.get(shape.kind, "").partition(":")[0], STRING)
     precision, scale = 20 if shape.kind == "ulong" else shape.precision, shape.scale or 0
     if precision is None or precision > PRECISION:
         return None
@@ -82,29 +83,22 @@ def rescaled_type(known: str, needed: str | None) -> str | None:
     return f"{LARGE}{_scale_of(needed)}" if _scale_of(needed) < _scale_of(known) else wider(known, needed)
 
 
-def widened_type(known: str, values: list[Any]) -> str:
-    """Return the type that an existing column needs. Values that no widening accommodates are ignored."""
-    if known == DATE:
-        return (
-            TIMESTAMP if any(type(value) is datetime and value.tzinfo is None for value in values) else known
-        )
-    if _rank(known) is None:
-        return known
-    classes = set(map(type, values))
-    if Decimal in classes or known.startswith(DECIMAL):
-        numbers = [_decimal(value) for value in values if type(value) in _ACCEPTED[DECIMAL]]
-        if known.startswith(DECIMAL) and all(_scale(number) <= _scale_of(known) for number in numbers):
-            return known
-        return wider(known, _decimal_type(numbers))
-    return DOUBLE if float in classes else known
+def _compatible(known: str, kinds: set[str]) -> set[str]:
+    """Return the kind of a column type, and those of `kinds` with which it has a common kind."""
+    own = _kind_of_type(known)
+    return {own} | {kind for kind in kinds if common_kind({own, kind}) != MIXED}
+
+
+def _kind_of_type(stored: str) -> str:
+    return "decimal" if stored.startswith(DECIMAL) else _KINDS.get(stored, "string")
 
 
 def wider(first: str, second: str) -> str:
     """Return `first` if `second` can be widened to it, and otherwise `second`."""
-    if first in STRINGS or (first, second) == (TIMESTAMP, DATE):
-        return first
-    ranks = _rank(first), _rank(second)
-    return first if ranks[0] is not None and ranks[1] is not None and ranks[0] > ranks[1] else second
+    kinds = _kind_of_type(first), _kind_of_type(second)
+    if kinds == ("decimal", "decimal"):
+        return max(second, first, key=_rank)
+    return first if first in STRINGS or common_kind({*kinds}) == kinds[0] else second
 
 
 def arrow_type(arrow: Any, kind: str) -> Any:
@@ -118,18 +112,18 @@ def arrow_type(arrow: Any, kind: str) -> Any:
 
 def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
     """Build an Arrow array. Raise `ValueError` if the type cannot hold every value exactly."""
-    classes = set(map(type, values)) - {NoneType}
+    own = _kind_of_type(kind)
     if kind in STRINGS:
-        if classes - {str}:
+        if kinds_of(values) - {own}:
             values = [value if value is None or type(value) is str else _string(value) for value in values]
     elif kind in (TIMESTAMP, TIMESTAMPTZ):
         values = [None if value is None else _timestamp(value, kind == TIMESTAMPTZ) for value in values]
-    elif not classes <= _ACCEPTED[DECIMAL if kind.startswith(DECIMAL) else kind]:
+    elif common_kind({own, *kinds_of(values)}) != own:
         if kind not in (INT64, DOUBLE):
             raise ValueError
         values = [None if value is None else _narrowed(value, kind) for value in values]
     elif kind.startswith(DECIMAL):
-        values = [None if value is None else _decimal(value) for value in values]
+        values = [promoted(value, own) for value in values]
     try:
         return arrow.array(values, arrow_type(arrow, kind))
     except (arrow.ArrowException, OverflowError):
@@ -142,7 +136,7 @@ def _string(value: Any) -> str:
 
 def _narrowed(value: Any, kind: str) -> int | float:
     """Convert a number for a column that cannot be widened. Raise `ValueError` if it would change."""
-    if type(value) not in _ACCEPTED[DECIMAL] or not is_exact(_decimal(value)):
+    if type(value) not in (int, float, Decimal) or not is_exact(promoted(value, "decimal")):
         raise ValueError
     if kind == INT64 and not float(value).is_integer():
         raise ValueError
@@ -150,36 +144,28 @@ def _narrowed(value: Any, kind: str) -> int | float:
 
 
 def _timestamp(value: Any, has_zone: bool) -> datetime:
-    if type(value) is date:
-        value = datetime.combine(value, time())
-    if not isinstance(value, datetime) or (value.tzinfo is not None) != has_zone:
+    timestamp = promoted(value, "timestamp")
+    if not isinstance(timestamp, datetime) or (timestamp.tzinfo is not None) != has_zone:
         raise ValueError
-    return value
+    return timestamp
 
 
-def _decimal(value: int | float | Decimal) -> Decimal:
-    return Decimal(repr(value) if isinstance(value, float) else value)
+def _decimals(values: list[Any]) -> list[Decimal]:
+    return [promoted(value, "decimal") for value in values if type(value) in (int, float, Decimal)]
 
 
-def _decimal_type(numbers: Iterable[Decimal]) -> str:
+def _decimal_type(numbers: list[Decimal]) -> str:
     """Return a decimal type for the numbers, ignoring those that have more digits than any can hold."""
-    sizes = [(max(number.adjusted() + 1, 0), _scale(number)) for number in numbers if number.is_finite()]
-    sizes = [size for size in sizes if sum(size) <= PRECISION] or [(0, 0)]
-    digits, scale = map(max, zip(*sizes, strict=True))
+    digits, scale = digits_of(numbers)
+    if digits + scale > PRECISION:
+        digits, scale = digits_of(number for number in numbers if sum(digits_of([number])) <= PRECISION)
     return f"{DECIMAL}{min(max(scale, SCALE_MIN), PRECISION - digits)}"
-
-
-def _scale(number: Decimal) -> int:
-    exponent = number.as_tuple().exponent
-    return max(-exponent, 0) if isinstance(exponent, int) else 0
 
 
 def _scale_of(kind: str) -> int:
     return int(kind.rpartition(":")[2])
 
 
-def _rank(kind: str) -> int | None:
-    """Return the position of a numeric type in the order of widening."""
-    if kind.startswith(LARGE):
-        return 2 * PRECISION + 1 - _scale_of(kind)
-    return _scale_of(kind) if kind.startswith(DECIMAL) else {INT64: -2, DOUBLE: -1}.get(kind)
+def _rank(kind: str) -> int:
+    """Return the position of a decimal type in the order of widening."""
+    return 2 * PRECISION + 1 - _scale_of(kind) if kind.startswith(LARGE) else _scale_of(kind)

@@ -43,9 +43,9 @@ from streamlog.connectors.files.parquet_columns import (
     array_of,
     arrow_type,
     declared_type,
+    exact_type,
     inferred_type,
     rescaled_type,
-    widened_type,
 )
 from streamlog.connectors.files.stores import store_at
 from streamlog.connectors.running.extras import library
@@ -288,7 +288,7 @@ class ParquetFormat:
             for index, types in typed:
                 if name in types.converters:
                     values[index] = types.converters[name](cells[index])
-        kind = inferred_type(values) if known is None else known if is_fixed else widened_type(known, values)
+        kind = known if known and is_fixed else inferred_type(values, known)
         declared = declared_type(shapes) if shapes else None
         if kind is None or (known is None and declared and declared.startswith(DECIMAL)):
             kind = declared
@@ -302,14 +302,15 @@ class ParquetFormat:
             kind = STRING
         if kind == STRING and (known or declared or kind) not in STRINGS:
             warn_of_text(name, "the Parquet files")
+        with suppress(ValueError):
+            return kind, array_of(self._arrow, cells, kind)
+        kind = exact_type(kind, cells, is_fixed)
         return kind, self._array(name, cells, kind, refused)
 
     def _array(self, name: str, values: list[Any], kind: str, refused: dict[int, ValueError]) -> Any:
         """Build an Arrow column. Values that do not fit are added to `refused` by index."""
-        try:
+        with suppress(ValueError):
             return array_of(self._arrow, values, kind)
-        except ValueError:
-            pass
         for number, value in enumerate(values):
             try:
                 array_of(self._arrow, [value], kind)

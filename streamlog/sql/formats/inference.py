@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from collections import Counter
-from datetime import date, datetime, time
-from decimal import Decimal
 from types import NoneType
 from typing import TYPE_CHECKING, Final
 
@@ -15,23 +13,9 @@ from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats import log_lines
 from streamlog.sql.formats.column_decoders import json_values
 from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder, line_of
-from streamlog.sql.functions.types import (
-    BIGINT,
-    BOOLEAN,
-    DATE,
-    DECIMAL,
-    DOUBLE,
-    STRING,
-    TEMPORAL,
-    TIME,
-    TIMESTAMP,
-    UNKNOWN,
-    SqlType,
-    either,
-    type_of_value,
-)
+from streamlog.sql.functions.types import BIGINT, STRING, TEMPORAL, TYPES_BY_KIND, UNKNOWN, SqlType
 from streamlog.sql.semantics import Semantics
-from streamlog.sql.typedefs import SqlValue
+from streamlog.values.inference import KINDS, MIXED, common_kind
 
 if TYPE_CHECKING:
     from streamlog.columns import Columns
@@ -44,19 +28,6 @@ OVERRIDABLE: Final = ("key", "value", "headers")
 """The pseudo-columns that a field of the same name replaces."""
 Found = str | dict[str, SqlType]
 """An inferred schema: the name of a log format, or JSON fields and their types."""
-
-_KINDS: Final = {
-    int: BIGINT,
-    float: DOUBLE,
-    Decimal: DECIMAL,
-    str: STRING,
-    bool: BOOLEAN,
-    dict: SqlType("STRUCT"),
-    list: SqlType("ARRAY"),
-    datetime: TIMESTAMP,
-    date: DATE,
-    time: TIME,
-}
 
 
 class Inference:
@@ -72,11 +43,9 @@ class Inference:
         self._remembered, self._semantics = remembered, semantics
         self.has_keys = False
         self._has_cell_types = False
-        self._fields: dict[str, SqlType | None] = {}
-        """The JSON fields. None means that only NULLs have been seen."""
+        self._fields: dict[str, set[str]] = {}
+        """The JSON fields, and the kinds of their values."""
         self._from_text: set[str] = set()
-        self._without_strings: dict[str, SqlType | None] = {}
-        """The types that the fields would have without their strings."""
         self._counts: Counter[tuple[str, type]] = Counter()
         """The number of values of each field and Python type, from the first batch with CSV types on."""
         self._numeric_strings: set[str] = set()
@@ -97,11 +66,11 @@ class Inference:
                     self._from_text.update(types.types)
         objects = [row for row in rows if isinstance(row, dict)]
         examples = {(name, type(value)): value for row in objects for name, value in row.items()}
-        for (name, _), value in examples.items():
-            self._fields[name] = _widened(self._fields.get(name), value)
-            if not isinstance(value, str):
-                self._without_strings[name] = _widened(self._without_strings.get(name), value)
-            elif value.isdigit() or parse_number(value, ".") or parse_number(value, ","):
+        for (name, python_type), value in examples.items():
+            self._fields.setdefault(name, set()).update(
+                () if value is None else [KINDS.get(python_type, MIXED)]
+            )
+            if python_type is str and (value.isdigit() or any(parse_number(value, mark) for mark in ".,")):
                 self._numeric_strings.add(name)
         if self._has_cell_types:
             self._counts.update((name, type(value)) for row in objects for name, value in row.items())
@@ -143,12 +112,12 @@ class Inference:
         return not (would_hide and name.lower() in OVERRIDABLE)
 
     def _type(self, name: str) -> SqlType:
-        found = self._fields[name] or UNKNOWN
-        if found == UNKNOWN and name in self._from_text and self._counts[name, str]:
-            found = self._mixed_type(name)
-        if name in self._from_text and (found.is_number or found.name in TEMPORAL):
-            return replace(found, is_from_text=True)
-        return found
+        inferred = _common_type(self._fields[name])
+        if inferred == UNKNOWN and name in self._from_text and self._counts[name, str]:
+            inferred = self._mixed_type(name)
+        if name in self._from_text and (inferred.is_number or inferred.name in TEMPORAL):
+            return replace(inferred, is_from_text=True)
+        return inferred
 
     def _mixed_type(self, name: str) -> SqlType:
         """Return the type of a CSV column that is a string in some records only.
@@ -156,27 +125,21 @@ class Inference:
         A few cells such as 'approx. 12' leave the type as it is. Otherwise the files disagree, as with ZIP codes
         of which only some have leading zeros, and every cell is read as it was written.
         """
-        typed = sum(self._counts[name, kind] for kind in _KINDS if kind is not str)
-        found = self._without_strings.get(name) or UNKNOWN
+        typed = sum(self._counts[name, kind] for kind in KINDS if kind is not str)
+        inferred = _common_type(self._fields[name] - {"string"})
         has_few = typed > self._counts[name, str] and name not in self._numeric_strings
-        return found if has_few and (found.is_number or found.name in TEMPORAL) else STRING
+        return inferred if has_few and (inferred.is_number or inferred.name in TEMPORAL) else STRING
 
 
-def _widened(known: SqlType | None, value: SqlValue) -> SqlType | None:
-    """Widen the inferred type of a column to include another value."""
-    if value is None:
-        return known
-    # Element and field types are omitted, because they may differ between records.
-    found = WHOLE if type(value) is int else _KINDS.get(type(value)) or type_of_value(value)
-    if known is None or known == found:
-        return found
-    return either(known, found)
+def _common_type(kinds: set[str]) -> SqlType:
+    kind = common_kind(kinds, is_exact=False) if kinds else MIXED
+    return WHOLE if kind == "integer" else TYPES_BY_KIND.get(kind, UNKNOWN)
 
 
 def actual_type(kind: type, expected: SqlType) -> SqlType:
     """Return the type that a value of a Python type has in a column. No other row has a say in it."""
     expected = BIGINT if expected.name == "INTEGER" else expected
-    found = expected if kind is NoneType else _KINDS.get(kind, UNKNOWN)
-    if found.name == expected.name or (found is BIGINT and expected.is_number):
+    inferred = expected if kind is NoneType else TYPES_BY_KIND.get(KINDS.get(kind, MIXED), UNKNOWN)
+    if inferred.name == expected.name or (inferred is BIGINT and expected.is_number):
         return expected  # In a DOUBLE column, 5 is treated as 5.0.
-    return replace(found, is_from_text=True) if found.is_number and expected.is_from_text else found
+    return replace(inferred, is_from_text=True) if inferred.is_number and expected.is_from_text else inferred

@@ -11,7 +11,7 @@ are in milliseconds.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from functools import lru_cache, reduce
@@ -25,7 +25,8 @@ from streamlog.errors.wording import closest
 from streamlog.sql import syntax
 from streamlog.sql.functions.timestamps import EPOCH, Months, to_date, to_timestamp
 from streamlog.sql.typedefs import SqlValue
-from streamlog.values.numbers import EXACT, PRECISION_MAX, is_altered
+from streamlog.values.inference import KINDS, MIXED
+from streamlog.values.numbers import EXACT, PRECISION_MAX, digits_of, is_altered, paired_scalars
 from streamlog.values.times import in_utc, time_of
 
 ANY: Final = "ANY"
@@ -94,6 +95,11 @@ BOOLEAN, INTEGER, BIGINT, DOUBLE, STRING = map(SqlType, ("BOOLEAN", "INTEGER", "
 BYTES, DATE, TIME, TIMESTAMP, DECIMAL = map(SqlType, ("BYTES", "DATE", "TIME", "TIMESTAMP", "DECIMAL"))
 INTERVAL: Final = SqlType("INTERVAL")
 """The type of INTERVAL literals and timestamp differences. A column cannot be declared with it."""
+TYPES_BY_KIND: Final = {
+    "integer": BIGINT, "double": DOUBLE, "decimal": DECIMAL, "string": STRING, "boolean": BOOLEAN, "date": DATE,
+    "time": TIME, "timestamp": TIMESTAMP, "object": SqlType("STRUCT"), "array": SqlType("ARRAY"),
+}  # fmt: skip
+"""The types of undeclared fields. They omit element and field types, which may differ between records."""
 
 
 def type_of(written: syntax.Type) -> SqlType | str:
@@ -138,9 +144,7 @@ def decimal_error(type: SqlType) -> str | None:
 
 def type_of_value(value: object) -> SqlType:
     """Infer the SQL type of a Python value."""
-    if isinstance(value, bool):
-        return BOOLEAN
-    if isinstance(value, int):
+    if isinstance(value, int) and not isinstance(value, bool):
         return INTEGER if -_INT32 <= value < _INT32 else BIGINT
     if isinstance(value, list):
         return SqlType("ARRAY", type_of_value(value[0]) if value else UNKNOWN)
@@ -148,19 +152,16 @@ def type_of_value(value: object) -> SqlType:
         return SqlType(
             "STRUCT", fields=tuple((str(name), type_of_value(item)) for name, item in value.items())
         )
-    for kind, type in (
-        (float, DOUBLE), (str, STRING), (bytes, BYTES), (datetime, TIMESTAMP), (date, DATE), (time, TIME),
-        (Decimal, DECIMAL), (timedelta, INTERVAL), (Months, INTERVAL),
-    ):  # fmt: skip
-        if isinstance(value, kind):
-            return type
-    return UNKNOWN
+    if isinstance(value, (timedelta, Months)):
+        return INTERVAL
+    kind = next((KINDS[base] for base in type(value).__mro__ if base in KINDS), MIXED)
+    return BYTES if kind == "bytes" else TYPES_BY_KIND.get(kind, UNKNOWN)
 
 
 def type_of_decimal(value: Decimal) -> SqlType:
     """Return the narrowest DECIMAL type of a literal, such as DECIMAL(3, 2) for 7.95."""
-    scale = max(0, -int(value.as_tuple().exponent))
-    return SqlType("DECIMAL", precision=max(0, value.adjusted() + 1) + scale or 1, scale=scale)
+    whole, scale = digits_of([value])
+    return SqlType("DECIMAL", precision=whole + scale or 1, scale=scale)
 
 
 def type_of_parameter(value: object) -> SqlType:
@@ -311,12 +312,12 @@ def cast(value: SqlValue, to: SqlType) -> SqlValue:
 
 def loses_values(given: SqlValue, converted: SqlValue) -> bool:
     """Return whether a cast turned a value, or any of its elements or fields, into NULL."""
-    return any(new is None and old is not None for old, new in _parts(given, converted))
+    return any(new is None and old is not None for old, new in paired_scalars(given, converted))
 
 
 def changes_values(given: SqlValue, converted: SqlValue) -> bool:
     """Return whether a cast rounded or truncated a value, or any of its elements or fields."""
-    return any(starmap(is_rounded, _parts(given, converted)))
+    return any(starmap(is_rounded, paired_scalars(given, converted)))
 
 
 def is_rounded(old: SqlValue, new: SqlValue) -> bool:
@@ -326,19 +327,6 @@ def is_rounded(old: SqlValue, new: SqlValue) -> bool:
     if type(old) is datetime and type(new) is date:
         return old.time() != time()
     return not (type(old) is int and type(new) is float) and is_altered(old, new)
-
-
-def _parts(given: SqlValue, converted: SqlValue) -> Iterator[tuple[SqlValue, SqlValue]]:
-    """Yield each scalar within the result of a cast, after the value that it came from."""
-    if isinstance(given, list) and isinstance(converted, list):
-        for old, new in zip(given, converted, strict=False):
-            yield from _parts(old, new)
-    elif isinstance(given, dict) and isinstance(converted, dict):
-        by_name = {str(name).upper(): item for name, item in given.items()}
-        for name, new in converted.items():
-            yield from _parts(given.get(name, by_name.get(str(name).upper())), new)
-    else:
-        yield given, converted
 
 
 def _to_integer(value: SqlValue, to: SqlType) -> int | None:

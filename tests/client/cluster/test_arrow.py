@@ -57,17 +57,46 @@ def test_field_that_clashes_with_a_record_column_is_prefixed(cluster: Cluster, s
 
 @pytest.mark.parametrize("way", ["to_arrow", "arrow_batches"])
 @pytest.mark.parametrize("many", [1, 30_000], ids=["one block", "several"])
-def test_type_conflict_reports_the_first_conflicting_offset(
-    cluster: Cluster, single: Topic, way: str, many: int
+def test_mixed_fields_become_text_and_the_others_keep_their_types(
+    cluster: Cluster, orders: Topic, way: str, many: int
 ) -> None:
-    send(cluster, *[b'{"amount":%d}' % number for number in range(many)])
-    send(cluster, b'{"amount":1.5}', b'{"amount":"12"}', b'{"amount":3}')
-    with pytest.raises(DeserializationError, match=r'amount.*value="str" to read') as caught:
-        getattr(single, way)()
-    assert caught.value.offset == many + 1 and caught.value.next_offset == many + 2
-    assert single.to_arrow(end=many + 1).column("amount").type == arrow.float64()
-    strings = single.to_arrow(value="str").column("value").to_pylist()
-    assert strings[-2:] == ['{"amount":"12"}', '{"amount":3}']
+    first = b'{"amount":%d,"n":1e0,"day":"2024-01-01","to":{"zip":7,"floor":1}}'
+    send(cluster, *[first % number for number in range(many)], topic="orders", partition=0)
+    last = [b'{"amount":1.50,"to":{"zip":"07"}}', b'{"amount":"12"}', None, b'{"amount":{"a":[true]}}']
+    send(cluster, *last, topic="orders", partition=1)
+    with pytest.warns(UserWarning, match="has become text") as caught:
+        table = arrow.table(getattr(orders, way)()).sort_by(
+            [("partition", "ascending"), ("offset", "ascending")]
+        )
+    assert [str(warning.message).split()[1] for warning in caught] == ["'amount'", "'to.zip'"]
+    assert {warning.filename for warning in caught} == {__file__}
+    assert table["amount"].to_pylist() == [*map(str, range(many)), "1.50", "12", None, '{"a":[true]}']
+    assert table["to"].to_pylist()[many - 1 : many + 1] == [
+        {"zip": "7", "floor": 1},
+        {"zip": "07", "floor": None},
+    ]
+    assert (table["n"].type, table["day"].type) == (arrow.float64(), arrow.string())
+
+
+def test_values_that_are_not_objects_can_be_mixed(cluster: Cluster, single: Topic) -> None:
+    send(cluster, b"1", b'"x"', b'{"a":1}', None)
+    with pytest.warns(UserWarning, match="'value' has become text"):
+        assert single.to_arrow()["value"].to_pylist() == ["1", "x", '{"a":1}', None]
+
+
+@pytest.mark.filterwarnings("error")
+def test_only_the_selected_records_can_mix_a_field(cluster: Cluster, single: Topic) -> None:
+    send(cluster, b'{"n":"x"}', b'{"n":1}', keys=[b"a", b"a"])
+    for options in ({"latest": True}, {"start": 1}):
+        for table in (single.to_arrow(**options), single.arrow_batches(**options).read_all()):
+            assert table["n"].to_pylist() == [1]
+
+
+def test_malformed_value_is_reported_after_a_mixed_field(cluster: Cluster, single: Topic) -> None:
+    send(cluster, b'{"n":1}', b'{"n":"x"}', b'{"n":', b'{"n":2}')
+    with pytest.raises(DeserializationError, match='value="str" to read') as caught:
+        single.to_arrow()
+    assert (caught.value.offset, caught.value.next_offset) == (2, 3)
 
 
 @pytest.mark.parametrize(

@@ -111,11 +111,11 @@ def test_new_and_changed_columns(export, cluster, lake: Path) -> None:
     assert rows(path) == [{"n": 1.5, "more": "x"}]
     with pytest.raises(ConnectorError, match=r"column 'n' is double here, and does not hold 'x'"):
         export({"n": 2}, {"n": "x"}, {"n": 3})
-    [path] = export({"n": 2**60}, connector={"errors_deadletterqueue_topic_name": "letters"})
+    [path] = export({"n": 10**40}, connector={"errors_deadletterqueue_topic_name": "letters"})
     assert rows(path) == [{"n": 2.0, "more": None}, {"n": 3.0, "more": None}]
     assert [letter.value for letter in cluster.topic("letters")[0].read()] == [
         b'{"n": "x"}',
-        b'{"n": 1152921504606846976}',
+        b'{"n": %d}' % 10**40,
     ]
     duckdb = pytest.importorskip("duckdb")
     found = duckdb.sql(f"SELECT n, more FROM read_parquet('{lake}/*.parquet', union_by_name=true) ORDER BY n")
@@ -236,12 +236,31 @@ def test_widening_never_rounds_stored_values_or_touches_other_files(export, lake
     other = lake / "merged.parquet"
     other.write_bytes(path.read_bytes())
     before = other.read_bytes()
-    [new] = export({"n": 0.5}, {"n": 2, "m": 0.5}, connector={"errors_tolerance": "all"})
+    [new] = export({"n": 1e-25}, {"n": 2, "m": 0.5}, connector={"errors_tolerance": "all"})
     assert other.read_bytes() == before
     other.unlink()
     assert column(lake, "n") == [1, 2**60 + 1, 2]
     assert column(lake, "m") == [1, None, 0.5]
     assert len(rows(new)) == 1
+
+
+@pytest.mark.parametrize(
+    "numbers", [(2**53 + 1, 0.5), (0.1, -(2**63)), (1, 2**64), (2**63 - 1, 0.1 + 0.2, 7)]
+)
+@pytest.mark.parametrize("is_one_run", [True, False])
+def test_large_integers_among_fractions_make_a_decimal_column(
+    cluster, export, lake: Path, numbers: tuple, is_one_run: bool
+) -> None:
+    cluster.create_topic("t", partitions=3)
+    records = [Record(partition=at, value=b'{"n": %r}' % number) for at, number in enumerate(numbers)]
+    for run in [records] if is_one_run else zip(records):
+        export(*run)
+    assert column(lake, "n") == [Decimal(repr(number)) for number in numbers]
+
+
+def test_large_integer_is_rejected_if_no_decimal_holds_the_other_numbers(export, lake: Path) -> None:
+    export({"n": 1e-30}, {"n": 2**53 + 1}, {"n": 1e300}, connector={"errors_tolerance": "all"})
+    assert column(lake, "n") == [1e-30, 1e300]
 
 
 def test_long_numbers_in_nested_values_keep_their_digits(export) -> None:
