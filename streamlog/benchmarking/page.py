@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from streamlog.client.report import cell_text
 from streamlog.runtime.http_server import require
-from streamlog.ui.charts import Chart, Line, Mark, placed, shape, value_ticks
+from streamlog.ui.charts import Chart, Line, Mark, paths_of, placed, value_ticks
 from streamlog.ui.formatting import number, visible
 
 if TYPE_CHECKING:
@@ -55,7 +55,7 @@ def _latency_plot(result: BenchmarkResult) -> dict[str, Any] | None:
     chart.ticks = [(x(tick), f"{number(tick)}/s") for tick in ticks]
     for color, points in series.items():
         medians = [(rate, median(ms for at, ms in points if at == rate)) for rate in rates]
-        chart.shapes.append(shape(Line("", color, medians), x, y, chart.bottom))
+        chart.series.append(paths_of(Line("", color, medians), x, y, chart.bottom))
     if target_ms:
         chart.marks = placed([Mark(result.records_per_second, "highest rate", "good")], x, (0, ticks[-1]))
     dots = [(x(rate), y(ms), color) for color, points in series.items() for rate, ms in points]

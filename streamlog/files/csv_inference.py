@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from streamlog.files.cell_shapes import shapes_of
+from streamlog.files.cell_masks import masks_of
 from streamlog.files.column_types import (
     BOOLEANS,
     DATE_ORDERS,
@@ -145,7 +145,7 @@ class Inference:
     def _update(self, batch: Mapping[str, Sequence[str]]) -> dict[str, set[str]]:
         """Infer or widen the types from the cells of each column, and return the cells that do not fit."""
         families: dict[str, str] = {}
-        shapes: dict[str, Sequence[Hashable]] = {}
+        masks: dict[str, Sequence[Hashable]] = {}
         values: dict[str, list[str]] = {}
         missing: dict[str, str] = {}
         for name, cells in batch.items():
@@ -154,8 +154,8 @@ class Inference:
             if family in ("", "string"):
                 self.columns[name] = Column(family)
                 continue
-            shapes[name] = cells if name in self._declared else shapes_of(cells, family)
-            examples = dict(zip(shapes[name], cells, strict=True)).values()
+            masks[name] = cells if name in self._declared else masks_of(cells, family)
+            examples = dict(zip(masks[name], cells, strict=True)).values()
             families[name], values[name] = family, list(filterfalse(_is_missing, examples))
             missing[name] = next(filter(str.strip, filter(_is_missing, examples)), "")
             if not column.kind and _are_codes(family, values[name]):
@@ -171,9 +171,9 @@ class Inference:
                 others = [*spellings.values(), *(column.spelling for column in self.columns.values())]
                 spelling = self._settle(name, family, values[name], others)
             if unfit := set(self._fit(name, family, spelling, values[name])):
-                pairs = list(zip(shapes[name], batch[name], strict=True))
-                unfit_shapes = {shape for shape, cell in pairs if cell in unfit}
-                misfits[name] = {cell for shape, cell in pairs if shape in unfit_shapes}
+                pairs = list(zip(masks[name], batch[name], strict=True))
+                unfit_masks = {mask for mask, cell in pairs if cell in unfit}
+                misfits[name] = {cell for mask, cell in pairs if mask in unfit_masks}
         for name, cell in missing.items():
             if cell and self.columns[name] != _STRING:
                 self._warn(f"missing {cell}", f"has {cell!r} in column {name!r}, which is read as null")

@@ -40,9 +40,9 @@ _CLOCK: Final = (
     r"(?P<offset> ?[+-](?:0\d|1[0-4]):?(?:00|30|45)(?!\d)|[+-][01]\d(?::?[0-5]\d(?!\d)|(?![\w:]))"
     r"| [+-][01]\d(?= \[| 20\d\d|\Z))?"
 )
-_SHAPES: Final = tuple(
-    re.compile(shape, re.ASCII)
-    for shape in (
+_PATTERNS: Final = tuple(
+    re.compile(pattern, re.ASCII)
+    for pattern in (
         rf"{_YEAR}[-/.](?P<month>\d\d?|[A-Z][a-z][a-z])[-/.]{_DAY}(?:[-T_:\u00a0]|,? +| - |\t){_CLOCK}",
         rf"{_WEEKDAY}{_DAY}[-/ ]{_MONTH}[-/ ]{_YEAR}(?::|,? +){_CLOCK}",
         rf"{_WEEKDAY}{_MONTH} +{_DAY},? {_YEAR},? +{_CLOCK}",
@@ -57,17 +57,17 @@ _SHAPES: Final = tuple(
         rf"(?P<numeric>\d\d?[-/.]\d\d?[-/.](?:\d{{4}}|\d\d))(?:T|,? +| - ){_CLOCK}",
     )
 )
-_OTHER_SHAPES: Final = tuple(
-    re.compile(shape, re.ASCII)
-    for shape in (
+_OTHER_PATTERNS: Final = tuple(
+    re.compile(pattern, re.ASCII)
+    for pattern in (
         rf"(?P<month>\d\d)-?(?P<day>\d\d) {_CLOCK}",
         r"(?P<year>\d\d)(?P<month>\d\d)(?P<day>\d\d) (?P<hour>\d\d):?(?P<minute>\d\d):?(?P<second>\d\d)",
     )
 )
-"""Shapes that are too unspecific to search for, but can be parsed once the layout of a line is known."""
+"""Patterns that are too unspecific to search for, but can be parsed once the layout of a line is known."""
 
 TIMESTAMP: Final = re.compile(
-    r"(?<![\w.])(?:" + "|".join(re.sub(r"\?P<\w+>", "?:", shape.pattern) for shape in _SHAPES) + ")", re.ASCII
+    r"(?<![\w.])(?:" + "|".join(re.sub(r"\?P<\w+>", "?:", one.pattern) for one in _PATTERNS) + ")", re.ASCII
 )
 """Matches a date with a time of day."""
 _EPOCH: Final = re.compile(r"(1\d{9})(?:\.?(\d{1,9}))?", re.ASCII)
@@ -79,7 +79,7 @@ ORDERS: Final = ("ymd", "dmy", "mdy")
 
 
 def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
-    """Parse a timestamp. Return None if it has no known shape or does not exist, like 31 February.
+    """Parse a timestamp. Return None if it matches no known pattern or does not exist, like 31 February.
 
     Args:
         text: The timestamp.
@@ -90,8 +90,8 @@ def parse_timestamp(text: str, order: str, today: date) -> datetime | None:
     """
     if (common := common_timestamp(text.replace(",", "."))) is not None:
         return common.replace(tzinfo=None) if common.tzinfo else common
-    for shape in (*_SHAPES, *_OTHER_SHAPES):
-        if found := shape.fullmatch(text):
+    for pattern in (*_PATTERNS, *_OTHER_PATTERNS):
+        if found := pattern.fullmatch(text):
             try:
                 return _timestamp(found.groupdict(""), order, today)
             except (ValueError, OverflowError):

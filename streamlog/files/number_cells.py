@@ -5,7 +5,7 @@
     $5   5 €   EUR 5   5%                                     units; 5% is 0.05
     $-   - €                                                  zero in a spreadsheet's accounting format
 
-A cell with a leading zero (007) or the shape of an international phone number is an identifier, not a number.
+A cell with a leading zero (007) or the form of an international phone number is an identifier, not a number.
 """
 
 from __future__ import annotations

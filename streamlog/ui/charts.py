@@ -66,7 +66,7 @@ class Chart(msgspec.Struct):
     right: float = 0
     top: float = 20
     bottom: float = 0
-    shapes: list[SeriesPaths] = []
+    series: list[SeriesPaths] = []
     bars: list[Bar] = []
     rules: list[tuple[float, str]] = []
     ticks: list[tuple[float, str]] = []
@@ -118,7 +118,9 @@ def value_ticks(low: float, high: float, unit: float = 1) -> list[float]:
     return [index * step for index in range(math.floor(low / step), math.ceil(high / step) + 1)]
 
 
-def shape(line: Line, x: Callable[[float], float], y: Callable[[float], float], base: float) -> SeriesPaths:
+def paths_of(
+    line: Line, x: Callable[[float], float], y: Callable[[float], float], base: float
+) -> SeriesPaths:
     runs: list[list[tuple[float, float]]] = [[]]
     for at, value in line.points:
         if value is not None:
@@ -139,7 +141,7 @@ def sparkline(points: Points, color: str, width: int = 84, height: int = 20) -> 
     values = [value for _, value in points if value is not None]
     if len(values) > 1:
         x, y = chart.x_scale(points[0][0], points[-1][0]), chart.y_scale(0, max(values))
-        chart.shapes = [shape(Line("", color, points, True), x, y, chart.bottom)]
+        chart.series = [paths_of(Line("", color, points, True), x, y, chart.bottom)]
     return chart
 
 
@@ -173,7 +175,7 @@ def line_chart(
     chart = Chart(*size)
     x = chart.x_scale(*span)
     y = _value_axis(chart, [v for line in lines for _, v in line.points if v is not None], axis, unit)
-    chart.shapes = [shape(line, x, y, y(0)) for line in reversed(lines)]
+    chart.series = [paths_of(line, x, y, y(0)) for line in reversed(lines)]
     ticks = time_ticks(*span, chart.width // 95) if ticks is None else ticks
     chart.ticks = [(x(at), label) for at, label in ticks if 24 <= x(at) <= chart.width - 24]
     chart.marks = placed(marks, x, span)

@@ -46,8 +46,8 @@ def test_neighborhood_has_the_nearest_nodes() -> None:
 
 def test_unknown_values_leave_a_gap_in_a_line() -> None:
     line = charts.Line("a", "blue", [(0, 1), (1, 2), (2, None), (3, 1), (4, None)])
-    (shape,) = charts.line_chart([line], (0, 4), (500, 200)).shapes
-    assert shape.curve.count("M") == 2 and shape.end is None
+    (paths,) = charts.line_chart([line], (0, 4), (500, 200)).series
+    assert paths.curve.count("M") == 2 and paths.end is None
 
 
 @pytest.mark.parametrize(("low", "high"), [(0, 0), (0, 1), (0, 0.004), (-7, 29_000), (0, 1e290), (5, 5)])

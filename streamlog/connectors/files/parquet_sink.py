@@ -161,11 +161,11 @@ class ParquetFormat:
             if record.headers and (types := types_of(record.headers))
         ]
         arrays = {}
-        shapes = dict.fromkeys(map(tuple, rows))  # usually only a few
+        layouts = dict.fromkeys(map(tuple, rows))  # usually only a few
         omitted = [
             name for schema in schemas.values() for name in schema.omitted if name not in self._partition_by
         ]
-        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], *shapes, omitted)):
+        for name in dict.fromkeys(chain(columns, [_key_column(kinds)], *layouts, omitted)):
             if name in ORIGIN:
                 refused.update({index: _reserved(name) for index, row in enumerate(rows) if name in row})
                 continue

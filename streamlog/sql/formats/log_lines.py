@@ -1,7 +1,7 @@
 """Detect the format of log lines and parse them into columns.
 
-A topic has one of the `FORMATS`, or else the generic format, whose fields are found by their shape
-(`log_shapes.py`). A line in another format than its topic's still fills the columns that both have. A line
+A topic has one of the `FORMATS`, or else the generic format, whose fields are found by their form
+(`generic_logs.py`). A line in another format than its topic's still fills the columns that both have. A line
 without a header, such as part of a stack trace, is NULL in every parsed column; `value` contains it. In a
 multiline record, the first line has the header and the others are part of the message.
 
@@ -9,8 +9,8 @@ The name of a format is stored with persistent queries, so its columns must neve
 
     generic+time+level    syslog+level    the optional columns
     log4j+dmy             generic+mdy     the order of dates that are all digits
-    generic+time+level+loose              headers can read like a sentence (see `log_shapes.py`)
-    generic+time+level+4                  the index of the level among the fields, if its shape does not show
+    generic+time+level+loose              headers can read like a sentence (see `generic_logs.py`)
+    generic+time+level+4                  the index of the level among the fields, if its form does not show
 
 Without an order, the named formats read `17/06/09` year first, as Spark writes it. In any other line, an
 ambiguous date is NULL and is reported.
@@ -24,7 +24,7 @@ from datetime import date, datetime, timedelta
 from typing import Final
 
 from streamlog.files.log_times import ORDERS, date_orders, needs_order, parse_timestamp
-from streamlog.sql.formats.log_shapes import LEVEL_WORDS, Fields, fields_of, level_at, level_field
+from streamlog.sql.formats.generic_logs import LEVEL_WORDS, Fields, fields_of, level_at, level_field
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
 _TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"

@@ -133,7 +133,7 @@ def _timeline(sampler: Sampler, lanes: list[BrokerSample], shown: Period) -> Cha
                 )
     rates = window.rates("in")
     y = chart.y_scale(0, max((rate or 0 for _, rate in rates), default=0))
-    chart.shapes = [charts.shape(Line("", "teal", rates, True), x, y, chart.bottom)]
+    chart.series = [charts.paths_of(Line("", "teal", rates, True), x, y, chart.bottom)]
     chart.ticks = [
         (x(at), label) for at, label in charts.time_ticks(*shown.span, 7) if x(at) < chart.right - 8
     ]

@@ -1,10 +1,10 @@
-"""Find the time, level and message of a log line by their shape, without knowing its format.
+"""Find the time, level and message of a log line by their form, without knowing its format.
 
     [2026-01-05 10:00:01 +0000] [31] [ERROR] shop.pay: no reply
      time                             level  component message
 
 Both must be in the line's header: the part in which everything else is bracketed, set off by separators or
-shaped like an identifier. So the `ERROR` in `10:00:01 retrying after ERROR 7` is not a level.
+written like an identifier. So the `ERROR` in `10:00:01 retrying after ERROR 7` is not a level.
 
 One line cannot show whether `10:00:01 shop ERROR no reply` has a level and `10:00:01 got ERROR from db` has
 none. Such headers, which read like a sentence, are accepted only with `loose`. The caller sets it if they are

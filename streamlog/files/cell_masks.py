@@ -1,9 +1,9 @@
-"""Group CSV cells by shape, so that type inference parses one cell per shape instead of every cell.
+"""Group CSV cells by mask, so that type inference parses one cell per mask instead of every cell.
 
     1,234.50   7,890.12    ->   9,999.99
     2024-03-01 14:30:05    ->   2024-03-01 14, followed by valid minutes and seconds
 
-Cells of the same shape have the same type in every spelling.
+Cells with the same mask have the same type in every spelling.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ _NINES: Final = bytes.maketrans(b"012345678\0", b"9999999990")
 _MINUTES: Final = re.compile(r":[0-5][0-9](?::[0-5][0-9](?:\.[0-9]{1,9})?)?")
 
 
-def shapes_of(cells: Sequence[str], family: str) -> Sequence[Hashable]:
-    """Return the shape of each cell in a column of numbers, dates, times or booleans."""
+def masks_of(cells: Sequence[str], family: str) -> Sequence[Hashable]:
+    """Return the mask of each cell in a column of numbers, dates, times or booleans."""
     if family == "boolean":
         return cells
     joined = "\n".join(cells)
@@ -28,11 +28,9 @@ def shapes_of(cells: Sequence[str], family: str) -> Sequence[Hashable]:
         return cells
     if family != "number":
         return _MINUTES.sub("\0", joined).split("\n")
-    shapes = _LEADING_ZERO.sub(b"\0", joined.encode()).translate(_NINES).split(b"\n")
+    masks = _LEADING_ZERO.sub(b"\0", joined.encode()).translate(_NINES).split(b"\n")
     # The type of a long number or of one with an exponent depends on its digits.
-    open_shapes = {
-        shape for shape in set(shapes) if shape.count(b"9") >= _DOUBLE_DIGITS or b"e" in shape.lower()
-    }
-    if not open_shapes:
-        return shapes
-    return [cell if shape in open_shapes else shape for shape, cell in zip(shapes, cells, strict=True)]
+    open_masks = {mask for mask in set(masks) if mask.count(b"9") >= _DOUBLE_DIGITS or b"e" in mask.lower()}
+    if not open_masks:
+        return masks
+    return [cell if mask in open_masks else mask for mask, cell in zip(masks, cells, strict=True)]
