@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, cast
 
 from streamlog import errors
 from streamlog.runtime.address_space import address_space_hint
@@ -118,8 +118,13 @@ def _topic_mismatch(error: errors.TopicAlreadyExistsError) -> str:
     flag = {"partitions": "--partitions", "replication_factor": "--replication-factor"}.get(
         str(name), f"--config {name}"
     )
-    changes = "" if name == "replication_factor" else ", or change it with `streamlog topics alter`"
-    return f"topic {topic!r} already exists with {name}={existing}, not {value}; omit {flag} to use it as it is{changes}"
+    if name == "partitions":
+        flags = [f"--partitions {value}"] if int(str(value)) > int(str(existing)) else []
+    else:
+        changes = cast("dict[str, str]", error.facts.get("changes", {}))
+        flags = [f"--config {option}={text}" for option, text in changes.items()]
+    change = f", or change it with `streamlog topics alter {topic} {' '.join(flags)}`" if flags else ""
+    return f"topic {topic!r} already exists with {name}={existing}, not {value}; omit {flag} to use it as it is{change}"
 
 
 def _corrupt(error: errors.CorruptRecordError) -> str:

@@ -449,19 +449,21 @@ def fold_image(
         saved = load_image_checkpoint(snapshot) if use_checkpoint else None
     except CorruptStoreError:
         saved = None  # only a cache: the log is replayed instead
+    if saved is not None and saved[1].originals is None and offset == 0:
+        saved = None  # an earlier release wrote it, so only the log shows how the topics were created
     if saved is not None and offset < saved[0] <= end_offset:
         offset, folded = saved
         image.apply(folded)
     begun = offset
     while offset < end_offset:
-        found = log.read(snapshot, METADATA_LOG_ID, offset, end_offset, _READ_BYTES)
-        if not found:
+        stored = log.read(snapshot, METADATA_LOG_ID, offset, end_offset, _READ_BYTES)
+        if not stored:
             raise CorruptStoreError(
                 f"the metadata log ends at offset {end_offset}, but the records from offset {offset} on are "
                 "missing; restore a backup",
                 offset=offset,
             )
-        for batch in found:
+        for batch in stored:
             for record in batch.records("", 0, offset):
                 image.apply(_decoded(record))
             offset = batch.next_offset

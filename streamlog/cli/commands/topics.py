@@ -50,7 +50,7 @@ def add_parser(commands: Commands) -> None:
     create.add_argument(
         "--if-not-exists",
         action="store_true",
-        help="do not fail if a topic already exists with the given partitions and options",
+        help="do not fail if a topic has, or was created with, the given partitions and options",
     )
     add_replication(create)
     add_sync(create)

@@ -271,8 +271,9 @@ class Cluster(
             replication_factor: The number of replicas of each partition. Defaults to the cluster's
                 `default_replication_factor`.
             config: Topic options under Kafka's names, such as `{"retention.ms": 3_600_000}`.
-            exist_ok: If the topic exists, return it instead of raising an error, provided that it matches the
-                partition count, replication factor and options that were passed.
+            exist_ok: If the topic exists, return it instead of raising an error, provided that the partition
+                count, replication factor and options that were passed are its present ones, or those that it
+                was created with. Apache Kafka does not record the latter.
             **options: Topic options as keywords, such as `retention_ms=3_600_000`. They take precedence over
                 `config`. See `TopicConfig`.
 
@@ -314,23 +315,10 @@ class Cluster(
     def _existing(
         self, name: str, partitions: int | None, replication_factor: int | None, overrides: dict[str, str]
     ) -> Topic:
-        self._admin.wait_for_topic(name)
-        topic = self._topic(name)
-        for option, wanted, existing in (
-            ("partitions", partitions, len(topic)),
-            ("replication_factor", replication_factor, topic.replication_factor),
-            *self._admin.different_options(name, overrides),
-        ):
-            if wanted is not None and wanted != existing:
-                raise TopicAlreadyExistsError(
-                    f"topic {name!r} already exists with {option}={existing}, not {wanted}; omit the argument "
-                    "to use the existing topic",
-                    topic=name,
-                    option=option,
-                    value=wanted,
-                    existing=existing,
-                )
-        return topic
+        from streamlog.client.cluster.declarations import check_declaration
+
+        check_declaration(self, name, partitions, replication_factor, overrides)
+        return self._topic(name)
 
     def delete_topic(self, name: str) -> None:
         """Delete a topic and all its records.

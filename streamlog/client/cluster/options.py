@@ -35,16 +35,22 @@ def topic_overrides(
 def different_options(
     backend: Backend, topic: str, overrides: Mapping[str, str]
 ) -> list[tuple[str, object, object]]:
-    """Return (option, requested, effective) for each override that differs from the topic's effective value.
+    """Return (option, requested, effective) for each override that the topic does not match.
 
-    Options that have no effect in streamlog are ignored.
+    An override also matches the value that the topic was created with. Options without effect are ignored.
     """
-    effective = backend.topic_config(topic)
-    wanted = TopicConfig.with_overrides({**backend.topic(topic).config, **overrides}, backend.config)
+    image, defaults = backend.topic(topic), backend.config
+    effective, original, wanted = (
+        TopicConfig.with_overrides(config, defaults)
+        for config in (image.config, (image.original or image).config, {**image.config, **overrides})
+    )
     ineffective = TopicConfig.without_effect(overrides)
     fields = [(option, option.replace(".", "_")) for option in overrides if option not in ineffective]
-    pairs = [(option, getattr(wanted, field), getattr(effective, field)) for option, field in fields]
-    return [(option, new, old) for option, new, old in pairs if new != old]
+    return [
+        (option, getattr(wanted, field), getattr(effective, field))
+        for option, field in fields
+        if getattr(wanted, field) not in (getattr(effective, field), getattr(original, field))
+    ]
 
 
 def checked_factor(topic: str, factor: object) -> int:

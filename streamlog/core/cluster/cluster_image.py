@@ -29,7 +29,7 @@ Not implemented: eligible leader replicas (KIP-966), racks, directories.
 # to each start.
 
 from collections.abc import Iterator, Sequence
-from typing import Final, Union
+from typing import Any, Final, Union
 
 import msgspec
 
@@ -114,6 +114,14 @@ class PartitionImage(msgspec.Struct, frozen=True, gc=False, array_like=True):
         return tuple(broker for broker in self.replicas if broker not in self.removing)
 
 
+class TopicSettings(msgspec.Struct, frozen=True, gc=False, array_like=True):
+    """The properties of a topic that `create_topic` declares."""
+
+    partitions: int
+    replication_factor: int
+    config: dict[str, str]
+
+
 class TopicImage(msgspec.Struct, frozen=True, gc=False):
     """A topic's metadata. It is immutable and is replaced as a whole on each change."""
 
@@ -121,6 +129,17 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     topic_id: str
     config: dict[str, str]
     partitions: tuple[PartitionImage, ...]
+    original: TopicSettings | None = None
+    """The settings that the topic was created with, if it has been altered since. Kafka does not keep them."""
+
+    @property
+    def settings(self) -> TopicSettings:
+        return TopicSettings(len(self.partitions), len(self.partitions[0].targets), self.config)
+
+    def altered(self, **changes: Any) -> "TopicImage":
+        """Return a copy with some fields changed, which keeps the original settings."""
+        topic, original = msgspec.structs.replace(self, **changes), self.original or self.settings
+        return msgspec.structs.replace(topic, original=None if original == topic.settings else original)
 
     @property
     def internal(self) -> bool:
@@ -251,6 +270,8 @@ class ImageCheckpoint(msgspec.Struct, frozen=True, tag="image", array_like=True)
     acls: list[Acl] = []
     client_quotas: list[ClientQuotas] = []
     scram_credentials: list[ScramCredential] = []
+    originals: dict[str, TopicSettings] | None = None
+    """The original settings of altered topics, by name. Older checkpoints lack the field."""
 
 
 MetadataRecord = Union[  # noqa: UP007
@@ -365,7 +386,7 @@ class ClusterImage:
             case TopicConfigChanged():
                 image = self._topic_of(record.name, record.topic_id)
                 if image is not None:
-                    self.topics[record.name] = msgspec.structs.replace(image, config=record.config)
+                    self.topics[record.name] = image.altered(config=record.config)
             case ConfigChanged():
                 if record.config:
                     self.broker_configs[record.broker_id] = record.config
@@ -420,7 +441,7 @@ class ClusterImage:
         if image is None or any(p.log_id == record.first_log_id for p in image.partitions):
             return
         grown = image.partitions + _new_partitions(record.first_log_id, record.assignments, record.inactive)
-        self.topics[record.name] = msgspec.structs.replace(image, partitions=grown)
+        self.topics[record.name] = image.altered(partitions=grown)
         self.next_log_id = max(self.next_log_id, record.first_log_id + len(record.assignments))
 
     def _apply_partitions_changed(self, record: PartitionsChanged) -> None:
@@ -436,7 +457,7 @@ class ClusterImage:
             if change.number < len(partitions):
                 partitions[change.number] = change.partition
         for name, (image, partitions) in changed.items():
-            self.topics[name] = msgspec.structs.replace(image, partitions=tuple(partitions))
+            self.topics[name] = image.altered(partitions=tuple(partitions))
 
     # -- the checkpoint --------------------------------------------------------------------------------------
 
@@ -453,8 +474,9 @@ class ClusterImage:
         self.client_quotas = fold_quotas(record.client_quotas, {})
         self.scram_credentials = fold_credentials(ScramCredentialsChanged(record.scram_credentials), {})
         self.topics, self.topic_names = {}, {}
+        originals = record.originals or {}
         for name, topic_id, config, partitions in record.topics:
-            self._put_topic(TopicImage(name, topic_id, config, tuple(partitions)))
+            self._put_topic(TopicImage(name, topic_id, config, tuple(partitions), originals.get(name)))
 
     def checkpoint(self) -> ImageCheckpoint:
         """Return the image as one record that reproduces it when applied to an empty image."""
@@ -472,6 +494,7 @@ class ClusterImage:
             sorted(self.acls),
             [ClientQuotas(*entity, limits) for entity, limits in self.client_quotas.items()],
             list(self.scram_credentials.values()),
+            {name: topic.original for name, topic in self.topics.items() if topic.original is not None},
         )
 
     # -- checking --------------------------------------------------------------------------------------------
