@@ -406,6 +406,10 @@ class Broker(RequestHandler):
         self.stop(withdraw, abruptly=abruptly)
         self._service.stop()
 
+    def stop_thread(self) -> None:
+        """Stop the broker's thread ahead of `close`. Timed work is then done only by calls to `serve`."""
+        self._service.stop()
+
     def _refusal(self) -> StreamlogError:
         return super()._refusal() if self._down is None else self._down
 

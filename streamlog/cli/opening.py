@@ -179,7 +179,6 @@ def _open_directory(arguments: argparse.Namespace, owner: Ownership) -> Any:
     sync, config = getattr(arguments, "given_sync", None), dict(getattr(arguments, "cluster_config", ()))
     try:
         if owner != "no":
-            sync = sync or "full"
             try:
                 return open_as_owner(
                     arguments.dir, brokers=brokers, sync=sync, config=config, takes_over=owner == "required"

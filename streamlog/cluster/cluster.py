@@ -23,7 +23,7 @@ from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, Literal, NoReturn
 
 from streamlog.broker.broker import Broker
 from streamlog.broker.controller.metadata import AppendMetadata, MetadataLog
@@ -37,7 +37,7 @@ from streamlog.broker.turns.pending import wait_until_processed
 from streamlog.broker.turns.turn import Pending
 from streamlog.broker.turns.watching import Watcher
 from streamlog.cluster import coordinator_client
-from streamlog.cluster.dynamic_config import apply_stored_config, effective
+from streamlog.cluster.dynamic_config import apply_stored_config, effective, remember_options
 from streamlog.cluster.group_coordinator_client import GroupCoordinatorClient
 from streamlog.cluster.heartbeats import Heartbeats
 from streamlog.cluster.housekeeping import Housekeeping
@@ -93,6 +93,9 @@ CONTROLLER_POLL_MS: Final = 20
 REQUEST_WAIT_MS: Final = 60_000
 """The longest wait for a paused broker. This is Kafka's default.api.timeout.ms."""
 
+Opener = Literal["program", "command", "vacuum"]
+"""The kind of process that opens a directory. The options of a vacuum apply to it alone."""
+
 
 class BrokerCluster:
     """All brokers of one directory. `streamlog.Cluster` is the public interface to it."""
@@ -112,12 +115,16 @@ class BrokerCluster:
         config: ClusterConfig,
         runtime: Runtime | None = None,
         metrics: MetricsRegistry | None = None,
+        remembered: Mapping[str, str] | None = None,
+        opener: Opener = "program",
     ) -> None:
+        """Open the stores and start the brokers. `remembered` has the `REMEMBERED_OPTIONS` that were passed."""
         raise_mmap_threshold()
         limit_malloc_arenas()
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
         self.directory = directory
         self.given_config = self.config = config  # as opened, and with `dynamic_config` applied
+        self.unstored_options = dict(remembered or {})
         self.sync = sync
         self.metrics = MetricsRegistry(self.runtime.clock) if metrics is None else metrics
         self.incarnation = f"{self.runtime.random.getrandbits(64):016x}"
@@ -138,6 +145,7 @@ class BrokerCluster:
                 self._default_counts,
                 config,
             )
+            is_new = not self.metadata.image.brokers
             self._join_brokers(brokers)
             if directory.is_shared:
                 self._keep_guests()
@@ -163,13 +171,7 @@ class BrokerCluster:
                 call_all([*closing, self._close_journal, directory.close])
             raise
         try:
-            if len(self.brokers) > 1:
-                self.peers.open()
-            else:
-                resume_leading(self.broker)
-            self.housekeeping.start()  # last, because the partitions that it loads need roles
-            self.metadata.on_config = partial(apply_stored_config, self)
-            self.runtime.attach(self)
+            self._start(opener, is_new)
         except BaseException:  # the caller cannot close the cluster, and threads may be running
             with suppress(StreamlogError):  # most likely another error from the same store
                 self.close()
@@ -180,6 +182,28 @@ class BrokerCluster:
         return f"BrokerCluster({self.directory.location!r}, {state})"
 
     # -- opening and closing ---------------------------------------------------------------------------------
+
+    def _start(self, opener: Opener, is_new: bool) -> None:
+        if len(self.brokers) > 1:
+            self.peers.open()
+        else:
+            resume_leading(self.broker)
+        if opener != "vacuum":
+            self.record_opening(self.unstored_options, cleans_on_close=is_new or opener == "program")
+        self.housekeeping.start()  # last, because the partitions that it loads need roles
+        self.metadata.on_config = partial(apply_stored_config, self)
+        self.runtime.attach(self)
+
+    def record_opening(self, remembered: Mapping[str, str], *, cleans_on_close: bool) -> None:
+        """Store the options of a process that opens or joins the directory.
+
+        Args:
+            cleans_on_close: Whether these are all the options that the directory needs, so that short runs
+                may clean it from now on. A command cannot know that of an earlier release's directory.
+        """
+        remember_options(self, remembered)
+        if cleans_on_close:
+            self.housekeeping.on_close.enable()
 
     def _open_journal(self) -> Journal | None:
         """Open the directory's journal, unless it has none and this cluster would not use one."""
@@ -379,6 +403,7 @@ class BrokerCluster:
             *(listener.close for listener in self.listeners),
             self.heartbeats.stop,
             self.housekeeping.stop,
+            self.housekeeping.on_close.run,
         ]
         if self._peers is not None:
             steps.append(self._peers.dispatcher.close)
@@ -575,7 +600,9 @@ class BrokerCluster:
 
     def config_of(self, broker_id: int | None) -> ClusterConfig:
         """Return a broker's effective configuration, or the cluster-wide one if `broker_id` is None."""
-        return effective(self.given_config, self.metadata.image.broker_configs, broker_id)
+        return effective(
+            self.given_config, self.metadata.image.broker_configs, broker_id, self.unstored_options
+        )
 
     def delete_records(self, topic: str, partition: int, before_offset: int) -> int:
         self.check_usable()

@@ -1,10 +1,11 @@
-"""Options that can be changed while the cluster is open: Kafka's dynamic broker configs (KIP-226).
+"""Stored cluster options: Kafka's dynamic broker configs (KIP-226), and the remembered options of `open`.
 
     alter_config --validate--> metadata log (ConfigChanged) --> image.broker_configs --> `effective`
 
 For each option, a broker uses the first of these values that is set: its own dynamic value, the cluster-wide
 dynamic value, the value that the cluster was opened with, and the default. Dynamic options are stored in the
-metadata log, so they still apply after reopening.
+metadata log, so they still apply after reopening. So is the latest value that was passed to `open` for each of the
+`REMEMBERED_OPTIONS`, which takes the third place for an opening that passes none.
 
 Sources: KIP-226, Kafka DynamicBrokerConfig, DynamicConfigManager.
 """
@@ -14,12 +15,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.broker.controller.metadata import AppendMetadata
 from streamlog.broker.partitions.maintenance import ApplyConfig
 from streamlog.broker.requests.api import AlterBrokerConfig
-from streamlog.broker.turns.pending import wait_until_processed
+from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, wait_until_processed
 from streamlog.config.cluster_config import TOPIC_DEFAULTS, ClusterConfig, TopicConfig
-from streamlog.core.cluster.cluster_image import CLUSTER_DEFAULT
-from streamlog.errors import ConfigError, StreamlogError
+from streamlog.core.cluster.cluster_image import CLUSTER_DEFAULT, OPEN_OPTIONS, ConfigChanged
+from streamlog.errors import ConfigError, DiskFullError, StoreFullError, StreamlogError
+from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
@@ -99,7 +102,8 @@ def checked_changes(
             )
     key = resource(broker_id)
     after = {name: value for name, value in {**stored.get(key, {}), **texts}.items() if value is not None}
-    for changed_key in dict.fromkeys((key, *stored)) if broker_id is None else (key,):
+    brokers = [name for name in stored if name.isdecimal()] if broker_id is None else []
+    for changed_key in (key, *brokers):
         error = _contradiction(given, stored, {**stored, key: after}, changed_key, topics)
         if error is not None and changed_key != key:
             raise ConfigError(
@@ -124,7 +128,7 @@ def _contradiction(
 
     Conflicts that already existed do not block the change, because `effective` resolves them.
     """
-    old, new = _overrides(before, key), _overrides(after, key)
+    old, new = overrides_of(before, key), overrides_of(after, key)
     error = given.contradiction(new)
     if error is not None and given.contradiction(old) is None:
         return error
@@ -137,20 +141,34 @@ def _contradiction(
 
 
 def effective(
-    given: ClusterConfig, stored: Mapping[str, Mapping[str, str]], broker_id: int | None = None
+    given: ClusterConfig,
+    stored: Mapping[str, Mapping[str, str]],
+    broker_id: int | None = None,
+    unstored: Mapping[str, str] | None = None,
 ) -> ClusterConfig:
     """Return a broker's effective configuration, or the cluster-wide one if `broker_id` is None.
 
     A stored option can conflict with one that the cluster was opened with, or with another stored option if
     two changes raced. Conflicts are resolved rather than rejected, so that a directory can always be opened
     and its options corrected.
+
+    Args:
+        unstored: Values that one opening uses in place of the remembered ones.
     """
-    overrides = _overrides(stored, resource(broker_id))
+    overrides = overrides_of(stored, resource(broker_id), unstored)
     return given.with_stored(overrides) if overrides else given
 
 
-def _overrides(stored: Mapping[str, Mapping[str, str]], key: str) -> dict[str, str]:
-    return {**stored.get(CLUSTER_DEFAULT, {}), **stored.get(key, {})}
+def overrides_of(
+    stored: Mapping[str, Mapping[str, str]], key: str, unstored: Mapping[str, str] | None = None
+) -> dict[str, str]:
+    """Return the remembered and dynamic options that apply to the resource `key`."""
+    return {
+        **stored.get(OPEN_OPTIONS, {}),
+        **(unstored or {}),
+        **stored.get(CLUSTER_DEFAULT, {}),
+        **stored.get(key, {}),
+    }
 
 
 def resource(broker_id: int | None) -> str:
@@ -173,6 +191,44 @@ def alter_config(
     apply_stored_config(cluster, wait=True)
     cluster.housekeeping.wake()  # it may be sleeping for longer than the new intervals
     cluster.move_high_watermarks()
+
+
+def remember_options(cluster: BrokerCluster, options: Mapping[str, str]) -> None:
+    """Store and apply the remembered options that an opening has passed. Call it from one thread at a time."""
+    image = cluster.metadata.image
+    before = image.broker_configs.get(OPEN_OPTIONS, {})
+    passed = cluster.unstored_options = {**cluster.unstored_options, **options}
+    try:
+        if not passed.items() <= before.items():
+            record = ConfigChanged(OPEN_OPTIONS, {**before, **passed})
+            cluster.metadata.call(AppendMetadata([record], image.controller_epoch), INTERNAL_WAIT_MS)
+        cluster.unstored_options = {}
+    except (DiskFullError, StoreFullError) as error:  # it must open, so that records can be deleted
+        names = ", ".join(passed)
+        Logger().log(
+            WARNING, "cannot store %s, so later programs and commands must pass it: %s", names, error
+        )
+    if cluster.config != cluster.config_of(None):
+        apply_stored_config(cluster)
+
+
+def check_second_opening(
+    location: str,
+    remembered: Mapping[str, str],
+    given: ClusterConfig,
+    stored: Mapping[str, Mapping[str, str]],
+) -> None:
+    """Raise ConfigError if a process that has the directory open passes another value for a remembered option."""
+    values = {**given.remembered(remembered), **stored.get(OPEN_OPTIONS, {})}
+    for name, value in remembered.items():
+        if value != values[name]:
+            raise ConfigError(
+                f"{location} is already open in this process with a different value for {name}: "
+                f"{values[name]}, not {value}; open it with the same options, or close it first",
+                option=name.replace(".", "_"),
+                value=value,
+                allowed=values[name],
+            )
 
 
 def apply_stored_config(cluster: BrokerCluster, wait: bool = False) -> None:

@@ -8,6 +8,8 @@
     every minute                             free the LMDB reader slots of killed processes, which pin freed
                                              pages, and warn about readers that keep a snapshot open
 
+A cluster that closes before these runs are due catches up in `closing_cleanup`.
+
 `storage.retention`, `storage.cleaner` and `core.replica` make the decisions. This module schedules them,
 selects the partitions and passes the results to the broker. A compaction is discarded if its log was
 truncated or deleted in the meantime. An error in one partition, such as a corrupt batch, does not keep the
@@ -29,18 +31,18 @@ import msgspec
 
 from streamlog.broker.broker import Broker
 from streamlog.broker.partitions.checkpointing import try_to_save
-from streamlog.broker.partitions.maintenance import (
-    RaiseLogStart,
-    SaveCleanerCheckpoint,
-    SwapCompacted,
-    TrimHead,
-)
-from streamlog.broker.partitions.partition import Partition, is_untrimmed
-from streamlog.broker.partitions.reading import aborted_of
+from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Pending, Tick
 from streamlog.broker.turns.retries import RETRY_MS, is_transient
+from streamlog.cluster.closing_cleanup import ClosingCleanup
+from streamlog.cluster.partition_cleaning import (
+    compact_once,
+    due_compaction,
+    log_failure,
+    producer_tails,
+    try_to_retain,
+)
 from streamlog.errors import (
-    CorruptStoreError,
     PolicyViolationError,
     ReplicaNotAvailableError,
     StreamlogError,
@@ -52,7 +54,6 @@ from streamlog.storage.cleaner_report import CleanerReport
 
 if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
-    from streamlog.storage.cleaner import CompactionWork, ProducerTail
     from streamlog.storage.env import Environment
     from streamlog.storage.statistics import OldReader
 
@@ -91,6 +92,7 @@ class Housekeeping:
         # For each broker, the metadata log's end offset when the broker was last checked for orphaned logs.
         self._swept: dict[int, int] = {}
         self.last_error: StreamlogError | None = None
+        self.on_close = ClosingCleanup(cluster)
 
     def __repr__(self) -> str:
         return f"Housekeeping({'stopped' if self._stopped else 'on'})"
@@ -207,6 +209,7 @@ class Housekeeping:
             if now_ms >= self._next_expiry_ms:
                 self._next_expiry_ms = now_ms + config.offsets_retention_check_interval_ms
                 self._expire()
+                self.on_close.note_run("expiry")
             if now_ms >= self._next_release_ms:
                 self._next_release_ms = now_ms + STALE_READERS_MS
                 for broker in self._cluster.brokers:
@@ -219,13 +222,17 @@ class Housekeeping:
                 self._next_compaction_ms = None
                 self._run_exclusively(force=False, compacted_only=not is_run_due)
                 self.last_error = None
+                if not self._stopped:
+                    self.on_close.note_run("compaction")
+                    if is_run_due:
+                        self.on_close.note_run("retention")
         except StreamlogError as error:
             if self._cluster.closed:
                 return None
             # A full disk or a corrupt batch must not stop the cleaner. The next run retries, and
             # `streamlog verify` gives details.
             self.last_error = error
-            _log_failure(error)
+            log_failure(error)
         if not (config.log_cleaner_enable and self._any_compacted()):
             self._next_compaction_ms = None
         elif self._next_compaction_ms is None:  # other wake-ups must not postpone a scheduled compaction
@@ -345,7 +352,7 @@ class Housekeeping:
         clock = self._cluster.runtime.clock
         deadline_ms = clock.monotonic_ms() + INTERNAL_WAIT_MS
         tick: Pending | None = None
-        while (has_moved := self._try_to_retain(broker, partition)) is None:
+        while (has_moved := try_to_retain(broker, partition, partition.config.retention_ms)) is None:
             if not force or self._stopped or clock.monotonic_ms() >= deadline_ms:
                 return False
             if tick is None or tick.done:  # one at a time, or they pile up at a paused broker
@@ -353,136 +360,26 @@ class Housekeeping:
             self._cluster.runtime.waiter().wait(BUSY_POLL_MS)
         return has_moved
 
-    def _try_to_retain(self, broker: Broker, partition: Partition) -> bool | None:
-        """Apply retention, or return None if an unfinished deletion still counts toward the log's size."""
-        view, config = partition.view, partition.config
-        if view is None or not config.deletes or view.log_start_offset == view.log_end_offset:
-            return False
-        if not partition.serves:
-            return False  # a follower gets its log start offset from the leader
-        from streamlog.storage import retention
-
-        view, snapshot = broker.reader.open(partition)
-        with snapshot:
-            if partition in broker.deletions.trimming or partition.view is not view:
-                return None
-            if is_untrimmed(snapshot, partition.log_id, view.log_start_offset):
-                broker.post(TrimHead(partition))
-                return None
-            start = retention.plan_retention(
-                retention.iterate_outlines(snapshot, partition.log_id, view.log_start_offset),
-                now_ms=self._cluster.runtime.clock.wall_ms(),
-                retention_ms=config.retention_ms,
-                retention_bytes=config.retention_bytes,
-                size_bytes=view.size_bytes,
-                log_start_offset=view.log_start_offset,
-                high_watermark=view.high_watermark,
-            )
-        if start <= view.log_start_offset:
-            return False
-        broker.call(RaiseLogStart(partition, start, view.truncation_count), INTERNAL_WAIT_MS)
-        return True
-
     def _compact(self, broker: Broker, partition: Partition, force: bool, to_end: bool = False) -> int | None:
         """Compact a partition if it is dirty enough. Return its size change in bytes, or None if skipped.
 
         This takes several passes if the dirty keys do not all fit in the key map.
         """
         truncations = partition.truncations
-        work = self._due_compaction(broker, partition, force, to_end)
+        work = due_compaction(self._cluster, partition, force=force, to_end=to_end)
         if work is None:
             return None
-        from streamlog.storage import cleaner
-
         change = 0
         while True:
-            compaction = cleaner.Compaction(
-                broker.environment, partition.log_id, work, self._cluster.runtime.give_way
+            pass_change, checkpoint = compact_once(
+                partition, truncations, work, must_stop=lambda: self._stopped
             )
-            for plan in compaction.plans():
-                if self._stopped:
-                    return change
-                swapped: int | None = broker.call(
-                    SwapCompacted(partition, truncations, plan), INTERNAL_WAIT_MS
-                )
-                if swapped is None:
-                    return change  # the log was truncated or its topic deleted, so abandon this pass
-                change += swapped
-            checkpoint = compaction.checkpoint
-            broker.call(SaveCleanerCheckpoint(partition, truncations, checkpoint), INTERNAL_WAIT_MS)
-            if checkpoint.first_dirty_offset >= work.end_offset or self._stopped:
+            change += pass_change
+            if checkpoint is None or checkpoint.first_dirty_offset >= work.end_offset or self._stopped:
                 return change
             work = msgspec.structs.replace(
-                work, first_dirty_offset=checkpoint.first_dirty_offset, producers=_tails(partition)
+                work, first_dirty_offset=checkpoint.first_dirty_offset, producers=producer_tails(partition)
             )
-
-    def _due_compaction(
-        self, broker: Broker, partition: Partition, force: bool, to_end: bool
-    ) -> CompactionWork | None:
-        """Return the compaction work for a partition, or None if it is not dirty enough."""
-        view, config = partition.view, partition.config
-        if view is None:
-            return None
-        from streamlog.storage import cleaner
-
-        now_ms = self._cluster.runtime.clock.wall_ms()
-        with broker.environment.snapshot() as snapshot:
-            try:
-                checkpoint = cleaner.load_cleaner_checkpoint(snapshot, partition.log_id)
-            except CorruptStoreError:
-                checkpoint = None  # only a cache: the pass starts at the log start and writes a new one
-            first_dirty = cleaner.first_dirty_offset(checkpoint, view.log_start_offset, view.log_end_offset)
-            end_offset = cleaner.cleanable_end_offset(
-                snapshot,
-                partition.log_id,
-                first_dirty,
-                view.last_stable_offset,
-                now_ms,
-                config.min_compaction_lag_ms,
-            )
-            if to_end:
-                end_offset = max(end_offset, view.last_stable_offset)
-            aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, end_offset)
-            dirtiness = cleaner.measure_dirty(
-                snapshot,
-                partition.log_id,
-                first_dirty,
-                end_offset,
-                view.size_bytes,
-                self._cluster.runtime.give_way,
-            )
-        if not cleaner.needs_compaction(
-            dirtiness,
-            now_ms=now_ms,
-            min_cleanable_dirty_ratio=0.0 if force else config.min_cleanable_dirty_ratio,
-            max_compaction_lag_ms=config.max_compaction_lag_ms,
-            next_delete_horizon_ms=-1 if checkpoint is None else checkpoint.next_delete_horizon_ms,
-        ):
-            return None
-        return cleaner.CompactionWork(
-            view.log_start_offset,
-            first_dirty,
-            end_offset,
-            now_ms,
-            config.delete_retention_ms,
-            aborted,
-            producers=_tails(partition),
-            map_bytes_max=self._cluster.config.log_cleaner_dedupe_buffer_size,
-            is_replicated=self._cluster.is_replicated,
-        )
-
-
-def _tails(partition: Partition) -> dict[int, ProducerTail]:
-    """Return the position of each producer's last batch. Compaction keeps that batch even if it is empty."""
-    table = partition.producers
-    if table is None:
-        return {}
-    from streamlog.storage.cleaner import ProducerTail
-
-    return {
-        producer_id: ProducerTail(state.last_offset if state.batches else None, state.producer_epoch)
-        for producer_id, state in dict(table.states).items()
-    }
 
 
 def _warn_about_reader(environment: Environment, reader: OldReader) -> None:
@@ -499,7 +396,3 @@ def _warn_about_reader(environment: Environment, reader: OldReader) -> None:
         stats.live_bytes,
         reader.pid,
     )
-
-
-def _log_failure(error: StreamlogError) -> None:
-    Logger("streamlog.cleaner").log(WARNING, "retention or compaction failed and will be retried: %s", error)

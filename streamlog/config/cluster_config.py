@@ -16,7 +16,7 @@ Listeners and client quotas are configured with `cluster.listen` and `cluster.al
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Annotated, ClassVar
 
 import msgspec
@@ -34,7 +34,7 @@ from streamlog.config.option_rules import (
     Real,
     Words,
 )
-from streamlog.config.options import Role
+from streamlog.config.options import Role, kafka_text
 
 _MS = Integer(0, INT32_MAX)
 _MS_LONG = Integer(0)
@@ -79,6 +79,25 @@ TOPIC_DEFAULTS: Mapping[str, str] = {
     "flush_ms": "log_flush_interval_ms",
     "flush_messages": "log_flush_interval_messages",
 }
+
+REMEMBERED_OPTIONS = frozenset(
+    {
+        "log_cleanup_policy",
+        "log_retention_ms",
+        "log_retention_bytes",
+        "log_retention_check_interval_ms",
+        "log_cleaner_enable",
+        "log_cleaner_backoff_ms",
+        "log_cleaner_delete_retention_ms",
+        "log_cleaner_min_compaction_lag_ms",
+        "log_cleaner_max_compaction_lag_ms",
+        "log_cleaner_min_cleanable_ratio",
+        "offsets_retention_minutes",
+        "offsets_retention_check_interval_ms",
+        "transactional_id_expiration_ms",
+    }
+)
+"""The options of `open` that decide what is deleted. A directory stores them for later programs and commands."""
 
 OFFSETS_KEPT_MINUTES = 2**31 - 1
 """The highest `offsets.retention.minutes`, about 4,000 years."""
@@ -424,6 +443,15 @@ class ClusterConfig(Role, frozen=True, kw_only=True):
         Maybe(Name()),
         "The name or ID of a Unix group whose members may use the directory. By default, only its owner can.",
     ] = None
+
+    def remembered(self, given: Iterable[str]) -> dict[str, str]:
+        """Return the options among those named in `given` that a directory stores, under Kafka's names."""
+        names = {dotted: dotted.replace(".", "_") for dotted in self.dotted_names(given)}
+        return {
+            dotted: kafka_text(getattr(self, name))
+            for dotted, name in names.items()
+            if name in REMEMBERED_OPTIONS
+        }
 
     def _checked(self, given: frozenset[str]) -> Self:
         if self.group_min_session_timeout_ms > self.group_max_session_timeout_ms:

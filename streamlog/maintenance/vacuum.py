@@ -18,7 +18,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from streamlog.backends.local.opening import open_cluster
+from streamlog.backends.local.opening import open_for_vacuum
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.state_store import BLOCK_ENTRIES, StateStore
 from streamlog.cluster.cluster import BrokerCluster
@@ -63,8 +63,8 @@ def vacuum(
     Args:
         path: The directory.
         config: Cluster options under Kafka's names.
-        **options: Cluster options as keywords. Pass those that your program passes to `open`, because defaults
-            such as `log_retention_ms` are not stored.
+        **options: Cluster options as keywords. For this call, they replace those that the directory has
+            stored, such as `log_retention_ms`.
 
     Returns:
         A report with the directory's size before and after (`bytes_before`, `bytes_after`), and the number of
@@ -80,8 +80,8 @@ def vacuum(
     with exclusively(location, "vacuum"):
         _check_no_copies(location)
         bytes_before = _size(location)
-    options |= {"shared": False, "disk_bytes_max": None}  # a full store needs space to be compacted
-    with open_cluster(location, config=config, **options) as cluster:
+    options["disk_bytes_max"] = None  # a full store needs space to be compacted
+    with open_for_vacuum(location, config, options) as cluster:
         brokers = backend_of(cluster)
         assert isinstance(brokers, BrokerCluster)
         expired = purge(brokers)

@@ -10,7 +10,7 @@ Source: Kafka CleanedTransactionMetadata.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
 from streamlog.format.batch import Batch, ControlType
@@ -27,16 +27,27 @@ class AbortedTransaction(NamedTuple):
 class CleanedTransactions:
     """The state of a scan. Pass every batch from `start_offset`, in order, to `on_batch` or `on_marker`."""
 
-    __slots__ = ("_committed", "_met", "_next", "_open", "_ranges")
+    __slots__ = ("_committed", "_met", "_next", "_open", "_ranges", "_start_offset")
 
-    def __init__(self, aborted: Sequence[AbortedTransaction], start_offset: int) -> None:
-        """Start a scan. `aborted` must include every range that ends at or after `start_offset`."""
+    def __init__(
+        self, aborted: Sequence[AbortedTransaction], start_offset: int, unfinished: Collection[int] = ()
+    ) -> None:
+        """Start a scan. `aborted` must include every range that ends at or after `start_offset`.
+
+        To continue an earlier scan, pass its `unfinished`.
+        """
+        self._start_offset = start_offset
         within = (transaction for transaction in aborted if transaction.last_offset >= start_offset)
         self._ranges = sorted(within, key=lambda transaction: transaction.first_offset)
         self._next = 0
         self._open: dict[int, AbortedTransaction] = {}  # by producer
-        self._met: set[int] = set()  # producers whose current aborted transaction still has a batch
-        self._committed: set[int] = set()  # producers with non-aborted batches since their last marker
+        self._met = set(unfinished)  # producers whose current aborted transaction still has a batch
+        self._committed = set(unfinished)  # producers with non-aborted batches since their last marker
+
+    @property
+    def unfinished(self) -> list[int]:
+        """The producers of which the scan has found a batch, but not yet the marker."""
+        return sorted(self._met | self._committed)
 
     def on_batch(self, batch: Batch) -> bool:
         """Return whether the batch belongs to an aborted transaction."""
@@ -61,10 +72,12 @@ class CleanedTransactions:
             met = producer_id in self._met
             self._open.pop(producer_id, None)
             self._met.discard(producer_id)
+            self._committed.discard(producer_id)
             return not met
         if kind is ControlType.COMMIT:
             met = producer_id in self._committed
             self._committed.discard(producer_id)
+            self._met.discard(producer_id)
             return not met
         return False
 
@@ -73,5 +86,6 @@ class CleanedTransactions:
         while self._next < len(ranges) and ranges[self._next].first_offset <= offset:
             transaction = ranges[self._next]
             self._open[transaction.producer_id] = transaction
-            self._met.discard(transaction.producer_id)
+            if transaction.first_offset >= self._start_offset:
+                self._met.discard(transaction.producer_id)
             self._next += 1

@@ -34,6 +34,7 @@ Not implemented: merging small batches into larger ones; tombstones in legacy me
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from itertools import repeat
 from typing import Final, NamedTuple
 
@@ -50,6 +51,7 @@ from streamlog.storage.keys import (
     BATCH_START,
     CHECKPOINT_VERSION,
     CLEANER_CHECKPOINT,
+    PAUSED_CLEANER_VERSION,
     CheckpointKind,
     checkpoint_key,
     pack_key,
@@ -73,6 +75,10 @@ BATCH_COST_BYTES: Final = 512
 """The fixed cost of processing a batch, expressed in bytes."""
 DELETE_HORIZON_MS_MAX: Final = 1 << 62
 """The latest delete horizon, in effect "never". Horizons and timestamp deltas must fit in an i64."""
+SAMPLE_BATCHES_MAX: Final = 10_000
+SAMPLE_RECORDS_MAX: Final = 200_000
+SAMPLE_BYTES_MAX: Final = 64 * 1024 * 1024
+"""The limits of the dirty range of one pass in a short run. Its offset map takes about 100 ms to build."""
 _DIGEST_BYTES: Final = 16
 
 
@@ -96,11 +102,22 @@ class ProducerTail(NamedTuple):
     producer_epoch: int
 
 
-class CleanerCheckpoint(msgspec.Struct, frozen=True, gc=False):
+class PausedPass(msgspec.Struct, frozen=True, array_like=True):
+    """The position of a pass that ran out of time. A later one builds the same offset map, and continues."""
+
+    end_offset: int
+    next_offset: int
+    next_delete_horizon_ms: int
+    producer_ids: list[int]
+    """The producers whose transactions span `next_offset`."""
+
+
+class CleanerCheckpoint(msgspec.Struct, frozen=True):
     """The starting point of the next pass (CLEANER_CHECKPOINT_LAYOUT)."""
 
     first_dirty_offset: int
     next_delete_horizon_ms: int = -1
+    paused: PausedPass | None = None
 
 
 class CompactionWork(msgspec.Struct, frozen=True):
@@ -116,6 +133,7 @@ class CompactionWork(msgspec.Struct, frozen=True):
     map_bytes_max: int = 128 * 1024 * 1024
     slice_bytes_max: int = 1024 * 1024
     is_replicated: bool = True  # whether the log can have followers
+    paused: PausedPass | None = None  # the pass to continue, whose end is `end_offset`
 
 
 class Replacement(msgspec.Struct, frozen=True, gc=False):
@@ -143,6 +161,17 @@ def first_dirty_offset(
     if checkpoint is None or not log_start_offset <= checkpoint.first_dirty_offset <= log_end_offset:
         return log_start_offset
     return checkpoint.first_dirty_offset
+
+
+def sample_end_offset(reader: Reader, log_id: int, first_dirty: int) -> int | None:
+    """Return the end of as many dirty batches as a short run examines, or None if it can examine all."""
+    size_bytes = records = 0
+    for count, stored in enumerate(iterate_headers(reader, log_id, first_dirty)):
+        if count >= SAMPLE_BATCHES_MAX or records >= SAMPLE_RECORDS_MAX or size_bytes >= SAMPLE_BYTES_MAX:
+            return stored.header.base_offset
+        size_bytes += stored.header.size_bytes
+        records += stored.header.record_count
+    return None
 
 
 def cleanable_end_offset(
@@ -180,10 +209,12 @@ def measure_dirty(
     end_offset: int,
     size_bytes: int,
     give_way: Callable[[], object] = bool,
+    sample: tuple[int, int] | None = None,
 ) -> Dirtiness:
     """Measure the clean range and the cleanable dirty range.
 
     `size_bytes` is the size of the whole log. `give_way` is called periodically to let other threads run.
+    `sample` has the offset at which to stop reading and the log's end. The size between them is estimated.
     """
     dirty_bytes = head_bytes = 0
     earliest = -1
@@ -191,6 +222,15 @@ def measure_dirty(
         if not count % YIELD_EVERY_HEADERS:
             give_way()
         header = stored.header
+        if sample is not None and header.base_offset >= sample[0]:
+            # The log's average per offset keeps a sample of small records from hiding a large backlog.
+            offset_bytes = max((dirty_bytes + head_bytes) / (sample[0] - first_dirty), size_bytes / sample[1])
+            unread_bytes = int(offset_bytes * (sample[1] - sample[0]))
+            if head_bytes:
+                head_bytes += unread_bytes
+            else:
+                dirty_bytes += unread_bytes
+            break
         if header.last_offset >= end_offset:
             head_bytes += header.size_bytes
             continue
@@ -228,6 +268,11 @@ def load_cleaner_checkpoint(reader: Reader, log_id: int) -> CleanerCheckpoint | 
     value = get_extra(reader, log_id, CheckpointKind.CLEANER)
     if value is None:
         return None
+    if len(value) > CLEANER_CHECKPOINT.size and value[0] == PAUSED_CLEANER_VERSION:
+        _, first_dirty, horizon_ms = CLEANER_CHECKPOINT.unpack_from(value)
+        with suppress(msgspec.DecodeError):  # reported below
+            paused = msgspec.msgpack.decode(value[CLEANER_CHECKPOINT.size :], type=PausedPass)
+            return CleanerCheckpoint(first_dirty, horizon_ms, paused)
     if len(value) != CLEANER_CHECKPOINT.size or value[0] != CHECKPOINT_VERSION:
         raise CorruptStoreError(
             f"the cleaner checkpoint of log {log_id} is corrupt: it starts with {value[:1]!r} and has "
@@ -241,9 +286,10 @@ def save_cleaner_checkpoint(
     transaction: WriteTransaction, log_id: int, checkpoint: CleanerCheckpoint
 ) -> None:
     """Store the cleaner's checkpoint."""
-    value = CLEANER_CHECKPOINT.pack(
-        CHECKPOINT_VERSION, checkpoint.first_dirty_offset, checkpoint.next_delete_horizon_ms
-    )
+    version = CHECKPOINT_VERSION if checkpoint.paused is None else PAUSED_CLEANER_VERSION
+    value = CLEANER_CHECKPOINT.pack(version, checkpoint.first_dirty_offset, checkpoint.next_delete_horizon_ms)
+    if checkpoint.paused is not None:
+        value += msgspec.msgpack.encode(checkpoint.paused)
     put_extra(transaction, log_id, CheckpointKind.CLEANER, value)
 
 
@@ -267,7 +313,9 @@ class Compaction:
         self.log_id = log_id
         self.work = work
         self.cleaned_end_offset = work.first_dirty_offset  # the next pass's first dirty offset
-        self.next_delete_horizon_ms = -1  # the earliest among the retained batches
+        # The earliest among the retained batches.
+        self.next_delete_horizon_ms = -1 if work.paused is None else work.paused.next_delete_horizon_ms
+        self._paused: PausedPass | None = None
         self.records_read = 0
         self.records_kept = 0
         self._latest: dict[bytes | None, int] = {}
@@ -281,17 +329,26 @@ class Compaction:
     @property
     def checkpoint(self) -> CleanerCheckpoint:
         """The checkpoint to save after the last plan has been applied."""
+        if self._paused is not None:  # a horizon that has passed makes the next pass due
+            return CleanerCheckpoint(self.work.first_dirty_offset, self.work.now_ms, self._paused)
         return CleanerCheckpoint(self.cleaned_end_offset, self.next_delete_horizon_ms)
 
-    def plans(self) -> Iterator[CompactionPlan]:
-        """Read the log in slices and yield plans. No snapshot is open while the caller applies one."""
+    def plans(self, must_pause: Callable[[], bool] = bool) -> Iterator[CompactionPlan]:
+        """Read the log in slices and yield plans. No snapshot is open while the caller applies one.
+
+        The pass ends early if `must_pause` returns true after a slice. Its `checkpoint` then has the position.
+        """
         self.cleaned_end_offset = self._collect_latest()
         with self.environment.snapshot() as snapshot:
             last_kept = newest_batch_end(snapshot, self.log_id, self.cleaned_end_offset)
         self._last_kept_offset = -1 if last_kept is None else last_kept[0]
-        transactions = CleanedTransactions(self.work.aborted, self.work.log_start_offset)
+        start_offset = self.work.log_start_offset
+        if self.work.paused is not None:
+            start_offset = max(start_offset, self.work.paused.next_offset)
+            self._with_data.update(self.work.paused.producer_ids)
+        transactions = CleanedTransactions(self.work.aborted, start_offset, self._with_data)
         replacements: list[Replacement] = []
-        for batches in self._slices(self.work.log_start_offset, self.cleaned_end_offset):
+        for batches in self._slices(start_offset, self.cleaned_end_offset):
             for batch in batches:
                 cleaned = self._clean(batch, transactions)
                 if batch.is_control:
@@ -309,6 +366,12 @@ class Compaction:
             if replacements:
                 yield CompactionPlan(tuple(replacements))
                 replacements.clear()
+            next_offset = batches[-1].next_offset
+            if next_offset < self.cleaned_end_offset and must_pause():
+                self._paused = PausedPass(
+                    self.cleaned_end_offset, next_offset, self.next_delete_horizon_ms, transactions.unfinished
+                )
+                return
 
     def _slices(self, start_offset: int, end_offset: int) -> Iterator[list[Batch]]:
         offset = start_offset
@@ -333,19 +396,19 @@ class Compaction:
                     continue
                 if transactions.on_batch(batch) or not batch.record_count:
                     continue
-                found = dict.fromkeys(_fingerprints(batch.columns().keys), batch.base_offset)
-                if latest and self._overflows(found):
+                offsets = dict.fromkeys(_fingerprints(batch.columns().keys), batch.base_offset)
+                if latest and self._overflows(offsets):
                     return batch.base_offset
-                latest.update(found)
+                latest.update(offsets)
                 self._worked_on(batch)
         return work.end_offset
 
-    def _overflows(self, found: Mapping[bytes | None, int]) -> bool:
+    def _overflows(self, offsets: Mapping[bytes | None, int]) -> bool:
         """Return whether adding these keys would overflow the offset map. Only new keys count."""
         latest, entries_max = self._latest, max(1, self.work.map_bytes_max // MAP_ENTRY_BYTES)
-        if len(latest) + len(found) <= entries_max:
+        if len(latest) + len(offsets) <= entries_max:
             return False
-        return len(latest) + sum(key not in latest for key in found) > entries_max
+        return len(latest) + sum(key not in latest for key in offsets) > entries_max
 
     def _worked_on(self, batch: Batch) -> None:
         self._worked_bytes += batch.size_bytes + BATCH_COST_BYTES

@@ -65,8 +65,9 @@ LOG_CHECKPOINT_LAYOUT: Final = (
     ),
     Field("max_timestamp", "q", "running maximum timestamp of the newest batch; -1 = none"),
 )
+PAUSED_CLEANER_VERSION: Final = 2
 CLEANER_CHECKPOINT_LAYOUT: Final = (
-    Field("version", "B", "1"),
+    Field("version", "B", "1, or 2 if the position of a paused pass follows"),
     Field("first_dirty_offset", "q", "offset below which the log has been compacted at least once"),
     Field(
         "next_delete_horizon_ms",

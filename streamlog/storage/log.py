@@ -48,9 +48,11 @@ from streamlog.storage.keys import (
     BATCH_START,
     BATCH_VALUE_PREFIX,
     CHECKPOINT_BASE,
+    CHECKPOINT_VERSION,
     CLEANER_CHECKPOINT,
     DOOMED,
     LOG_ID_MAX,
+    PAUSED_CLEANER_VERSION,
     CheckpointKind,
     checkpoint_key,
     pack_key,
@@ -417,9 +419,12 @@ def _lower_cleaner_checkpoint(transaction: WriteTransaction, log_id: int, end_of
     """Mark the offsets from `end_offset` as dirty. Source: LogCleanerManager.maybeTruncateCheckpoint."""
     key = checkpoint_key(log_id, CheckpointKind.CLEANER)
     value = transaction.get(key)
-    if value is not None and len(value) == CLEANER_CHECKPOINT.size:
-        version, first_dirty_offset, horizon_ms = CLEANER_CHECKPOINT.unpack(value)
-        if first_dirty_offset > end_offset:
+    if value is not None and len(value) >= CLEANER_CHECKPOINT.size:
+        version, first_dirty_offset, horizon_ms = CLEANER_CHECKPOINT.unpack_from(value)
+        if version == PAUSED_CLEANER_VERSION:  # the pass must start again, since its dirty range may change
+            first_dirty_offset = min(first_dirty_offset, end_offset)
+            transaction.put(key, CLEANER_CHECKPOINT.pack(CHECKPOINT_VERSION, first_dirty_offset, horizon_ms))
+        elif first_dirty_offset > end_offset:
             transaction.put(key, CLEANER_CHECKPOINT.pack(version, end_offset, horizon_ms))
 
 

@@ -8,6 +8,8 @@ from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final, Literal
 
+import msgspec
+
 from streamlog import pitfalls
 from streamlog.backends.local.admin import LocalAdmin
 from streamlog.backends.local.clients import LocalClients
@@ -15,8 +17,11 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import backend_of, is_shared, stop_queries
 from streamlog.client.cluster.registry import MEMORY, OpenCluster, identity, registry
 from streamlog.client.cluster.worker_exit import worker_exit
-from streamlog.cluster.cluster import BrokerCluster
+from streamlog.cluster.cluster import BrokerCluster, Opener
+from streamlog.cluster.dynamic_config import check_second_opening
 from streamlog.config import ClusterConfig
+from streamlog.config.cluster_config import REMEMBERED_OPTIONS
+from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
 from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger, Runtime, forks
@@ -28,6 +33,7 @@ if TYPE_CHECKING:
     from streamlog.backends.local.reader_cluster import ReaderCluster
 
 SYNC_MODES: Final = ("full", "normal", "off")
+_DEFAULTS: Final = ClusterConfig()
 _sharing_by_default: Final[list[None]] = []
 
 
@@ -63,7 +69,9 @@ def open(
         config: Cluster options under Kafka's names, such as `{"num.partitions": 4}`.
         runtime: A `streamlog.testing.Simulation`, to run in virtual time. Defaults to real time and threads.
         ignore_warnings: The names of warnings that this process does not log while the cluster is open.
-        **options: Cluster options as keywords, such as `auto_create_topics=True`. See `ClusterConfig`.
+        **options: Cluster options as keywords, such as `auto_create_topics=True`. See `ClusterConfig`. The
+            directory stores those that decide retention, compaction and expiry, such as `log_retention_ms`.
+            They then apply to every program and command, until one passes another value.
 
     Returns:
         A `Cluster`, or a `ReaderCluster` if `mode` is `"r"`. Close it, or use it as a context manager.
@@ -87,6 +95,7 @@ def open(
         )
     _check_runtime(runtime)
     parsed = ClusterConfig.from_options(options, config)
+    remembered = parsed.remembered([*(config or ()), *options])
     text = _checked_path(path)
     ignored = pitfalls.checked_names(ignore_warnings)
     forks.notice()
@@ -94,30 +103,39 @@ def open(
     if mode == "r":
         from streamlog.backends.local.reader_cluster import open_reader  # lazy: not needed for writing
 
-        cluster = open_reader(text, parsed, runtime)
+        cluster = open_reader(text, parsed, remembered, runtime)
     elif (shared or _sharing_by_default) and not text.startswith(MEMORY):
         if parsed.replica_lag_max_messages is not None:
             _warn_of_lag_in_messages(parsed.replica_lag_max_messages, stacklevel=3)
         role = "job" if shared == "guest" else "program"
-        cluster = _open_shared(text, role, brokers, sync, parsed, runtime)
+        cluster = _open_shared(text, role, brokers, sync, parsed, runtime, remembered)
     else:
-        cluster = _open_exclusive(text, brokers, sync, parsed, runtime)
+        cluster = _open_exclusive(text, brokers, sync, parsed, runtime, remembered)
     pitfalls.ignore(cluster, ignored)
     return cluster
 
 
 def _open_exclusive(
-    text: str, brokers: int | None, sync: str, parsed: ClusterConfig, runtime: Runtime | None
+    text: str,
+    brokers: int | None,
+    sync: str,
+    parsed: ClusterConfig,
+    runtime: Runtime | None,
+    remembered: Mapping[str, str],
+    opener: Opener = "program",
 ) -> Cluster:
     """Open a directory for this process alone, or return another handle if this process has it open."""
-    requested = {"brokers": brokers, "sync": sync, "config": parsed, "runtime": runtime}
+    others = msgspec.structs.replace(
+        parsed, **{name: getattr(_DEFAULTS, name) for name in REMEMBERED_OPTIONS}
+    )
+    requested = {"brokers": brokers, "sync": sync, "config": others, "runtime": runtime}
     with registry.lock:
         key = identity(text)
         opened = None if key is None else registry.clusters.get(key)
         if opened is not None and opened.is_shared:
             raise locked_error(absolute(text))
         if opened is not None and not opened.backend.closed:
-            _check_same_options(text, opened, requested)
+            _check_same_options(text, opened, requested, remembered)
             return Cluster(opened)
         if opened is not None:
             opened.close()  # finish a close that was interrupted
@@ -135,7 +153,7 @@ def _open_exclusive(
         except BaseException:
             directory.close()
             raise
-        backend = BrokerCluster(directory, brokers, sync, parsed, runtime)
+        backend = BrokerCluster(directory, brokers, sync, parsed, runtime, None, remembered, opener)
         return Cluster(registry.add(backend, LocalAdmin(backend), LocalClients(backend), key, requested))
 
 
@@ -165,34 +183,46 @@ def open_for_command(
         except StorageError as error:
             if not error.facts.get("prevents_sharing"):
                 raise
-    return open(text, brokers=brokers, sync=sync or "full", config=config)
+    remembered = parsed.remembered(config or ())
+    return _open_exclusive(text, brokers, sync or "full", parsed, None, remembered, "command")
+
+
+def open_for_vacuum(location: str, config: Mapping[str, Any] | None, options: Mapping[str, Any]) -> Cluster:
+    """Open a directory exclusively, with the arguments of `open`, none of which it remembers."""
+    options = {
+        name: value for name, value in options.items() if name not in ("shared", "mode", "ignore_warnings")
+    }
+    brokers, sync, runtime = (
+        options.pop("brokers", None),
+        options.pop("sync", "full"),
+        options.pop("runtime", None),
+    )
+    _check_sync(sync)
+    parsed = ClusterConfig.from_options(options, config)
+    remembered = parsed.remembered([*(config or ()), *options])
+    return _open_exclusive(location, brokers, sync, parsed, runtime, remembered, "vacuum")
 
 
 def open_as_owner(
     path: str | os.PathLike[str],
     *,
     brokers: int | None = None,
-    sync: str = "full",
+    sync: str | None = None,
     config: Mapping[str, Any] | None = None,
     takes_over: bool = True,
     **options: Any,
 ) -> Cluster:
-    """Open a shared directory as its owner, until it is closed.
+    """Open a shared directory as its owner, until it is closed, with the options of the programs that use it.
 
     Raises ClusterLockedError if a server owns it or, unless `takes_over`, a program.
     """
     text = _checked_path(path)
     if text.startswith(MEMORY):
-        return open(text, brokers=brokers, sync=sync, config=config, **options)
-    _check_sync(sync)
-    return _open_shared(
-        text,
-        "server" if takes_over else "benchmark",
-        brokers,
-        sync,
-        ClusterConfig.from_options(options, config),
-        None,
-    )
+        return open(text, brokers=brokers, sync=sync or "full", config=config, **options)
+    _check_sync(sync or "full")
+    parsed = ClusterConfig.from_options(options, config)
+    given = ClusterConfig.dotted_names([*(config or ()), *options])
+    return _open_shared(text, "server" if takes_over else "benchmark", brokers, sync, parsed, None, given)
 
 
 def open_guest(
@@ -217,17 +247,17 @@ def _open_shared(
     sync: str | None,
     config: ClusterConfig,
     runtime: Runtime | None,
-    given: Collection[str] | None = None,
+    given: Collection[str],
 ) -> Cluster:
-    """Open a shared directory. `given` names the options to insist on, if the others are the owner's."""
+    """Open a shared directory. `given` has Kafka's names of the options to insist on, even at their defaults."""
     from streamlog.backends.local.roles import Role
     from streamlog.backends.local.shared_opening import open_shared
     from streamlog.cluster.sharing.terms import adopting_terms, terms_of
 
     if text.startswith("~") and not os.path.exists(text):
         _warn_of_tilde(text, stacklevel=4)
-    if given is None:
-        terms = terms_of(sync or "full", config, brokers)
+    if Role(role).is_program:
+        terms = terms_of(sync or "full", config, brokers, given)
     else:
         terms = adopting_terms(sync, config, given, brokers)
     cluster = open_shared(text, terms, Role(role), runtime)
@@ -251,8 +281,13 @@ def discard_if_unused(cluster: Cluster) -> None:
     local = backend.local if is_shared(cluster) else backend
     if isinstance(local, BrokerCluster):
         image = local.metadata.image
-        kept = ("topics", "broker_configs", "acls", "client_quotas", "scram_credentials")
-        local.directory.discard(lambda: not any(getattr(image, name) for name in kept))
+        kept = ("topics", "acls", "client_quotas", "scram_credentials")
+        local.directory.discard(
+            lambda: (
+                image.broker_configs.keys() <= {OPEN_OPTIONS}
+                and not any(getattr(image, name) for name in kept)
+            )
+        )
 
 
 def _check_sync(sync: object) -> None:
@@ -337,8 +372,13 @@ def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
     )
 
 
-def _check_same_options(text: str, opened: OpenCluster, requested: Mapping[str, Any]) -> None:
+def _check_same_options(
+    text: str, opened: OpenCluster, requested: Mapping[str, Any], remembered: Mapping[str, str]
+) -> None:
     assert isinstance(opened.backend, BrokerCluster)
+    check_second_opening(
+        text, remembered, opened.backend.given_config, opened.backend.metadata.image.broker_configs
+    )
     effective = {**opened.options, "brokers": len(opened.backend.brokers)}
     for option, value in requested.items():
         if value is not None and value != effective[option]:

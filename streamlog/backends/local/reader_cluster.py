@@ -199,7 +199,7 @@ class ReaderCluster(Cluster):
 
 
 def open_reader(
-    path: str | os.PathLike[str], config: ClusterConfig, runtime: Runtime | None = None
+    path: str | os.PathLike[str], config: ClusterConfig, remembered: dict[str, str], runtime: Runtime | None
 ) -> ReaderCluster:
     """Open a directory, or a ":memory:name" cluster of this process, for reading.
 
@@ -216,7 +216,7 @@ def open_reader(
         except BaseException:
             registry.release_reader(reader)
             raise
-        return ReaderCluster(OpenedReader(reader, absolute(directory)))
+        return ReaderCluster(OpenedReader(reader, absolute(directory), remembered))
 
 
 def acquire_reader(

@@ -37,7 +37,7 @@ from streamlog.client.cluster.registry import identity, registry
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.sharing.frames import Terms
 from streamlog.cluster.sharing.host import Host
-from streamlog.cluster.sharing.terms import check_terms, config_of
+from streamlog.cluster.sharing.terms import check_terms, config_of, remembered_of
 from streamlog.config import ProducerConfig
 from streamlog.errors import (
     ClosedError,
@@ -330,13 +330,14 @@ class SharedDirectory:
 
     def _agreed_terms(self) -> Terms:
         """Return the terms for the brokers. A new process must accept those of the guests that are left."""
-        terms = self._own_terms()
+        own = terms = self._own_terms()
         is_new = self.guest is None or self.guest.welcome is None
         for other in guests.live_guests(self.location):
             if other.terms is not None:
+                sync, options = other.terms
                 if is_new:
-                    check_terms(self.location, other.pid, terms, Terms(*other.terms))
-                return Terms(*other.terms, terms.brokers)
+                    check_terms(self.location, other.pid, own, Terms(sync, options))
+                terms = Terms(sync, {**terms.options, **options}, own.brokers)
         return terms
 
     def _start_brokers(self, directory: ClusterDirectory) -> None:
@@ -351,7 +352,14 @@ class SharedDirectory:
                 registry.readers[key].backend.release()
             metrics = None if guest is None else guest.metrics.branch()
             local = BrokerCluster(
-                directory, terms.brokers, terms.sync or "full", config_of(terms), self.runtime, metrics
+                directory,
+                terms.brokers,
+                terms.sync or "full",
+                config_of(terms),
+                self.runtime,
+                metrics,
+                remembered_of(terms),
+                "program" if self.role.is_program else "command",
             )
             undo.insert(1, local.close)
             host = Host(local, self._transport, listener, self._plugin, self._hand_over, self.terms.adopts)
@@ -428,6 +436,8 @@ class SharedDirectory:
     def _give_up_brokers(self) -> None:
         try:
             guest, producers = self.guest, [reference() for reference in self._direct_producers.copy()]
+            if self.local is not None:
+                self.local.housekeeping.on_close.skip()  # the next owner is waiting
             if guest is not None:
                 for producer in filter(None, producers):
                     producer.move_to(cast("WritableBackend", guest), FINISHING_MS)

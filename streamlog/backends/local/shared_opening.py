@@ -12,8 +12,10 @@ from streamlog.backends.local.roles import Role
 from streamlog.backends.local.shared import SharedDirectory
 from streamlog.backends.local.shared_clients import SharedAdmin, SharedClients
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.registry import OpenCluster, identity, registry
-from streamlog.cluster.sharing.terms import check_brokers, check_terms
+from streamlog.cluster.dynamic_config import check_second_opening
+from streamlog.cluster.sharing.terms import check_brokers, check_terms, remembered_of
 from streamlog.errors import ConfigError, InvalidRequestError
 from streamlog.runtime import Runtime, forks, new_process_lock
 from streamlog.storage.directory import absolute
@@ -50,6 +52,8 @@ def open_shared(path: str, terms: Terms, role: Role, runtime: Runtime | None) ->
             return _open(location, terms, role, runtime)
     try:
         check_brokers(location, terms, len(cluster.brokers))
+        guest = cast("SharedDirectory", backend_of(cluster)).connect()
+        check_second_opening(location, remembered_of(terms), guest.given_config, guest.image().broker_configs)
     except BaseException:
         cluster.close()
         raise

@@ -103,8 +103,9 @@ class GroupCoordinator(Coordinator):
 
     def expire(self) -> None:
         """Ask every group to expire its old offsets, without waiting for the result."""
+        event = events.ExpireOffsets(self._broker.config.offsets_retention_minutes * 60_000)
         for hosted in self.groups():
-            self._broker.post(GroupRequest(hosted.name, events.ExpireOffsets()))
+            self._broker.post(GroupRequest(hosted.name, event))
 
     def forget_topic(self, topic: str) -> None:
         """Delete the offsets of a deleted topic, so that they do not apply to a new one with the same name.

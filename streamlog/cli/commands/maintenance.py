@@ -34,9 +34,7 @@ def add_parser(commands: Commands) -> None:
     vacuum = add_command(
         commands, "vacuum", run_vacuum, "erase deleted data and return the free space", VACUUM
     )
-    add_config(
-        vacuum, "a cluster option that your program sets, such as log.retention.ms=-1 (may be repeated)"
-    )
+    add_config(vacuum, "a cluster option for this run only, such as log.retention.ms=-1 (may be repeated)")
     add_command(commands, "repair", run_repair, "keep what is intact after damage to the journal", REPAIR)
 
 

@@ -24,6 +24,7 @@ from streamlog.cli.records.offsets import END_HELP, Start, note_local_times, par
 from streamlog.cli.terminal import Terminal, print_error, show, size
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.internals import admin_of, backend_of
+from streamlog.client.cluster.options import inherited_retention
 from streamlog.client.cluster.topic import Partition, Topic, record_counts
 from streamlog.client.listings import describe_listed
 from streamlog.errors import TopicAuthorizationError
@@ -228,7 +229,10 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
             terminal.table(("option", "value"), topic["config"].items())
             terminal.line()
         else:
-            options = ", ".join(f"{name}={value}" for name, value in topic["config"].items())
+            options = ", ".join(
+                f"{name}={value}" + (" (from the cluster)" if name in topic.get("inherited", ()) else "")
+                for name, value in topic["config"].items()
+            )
             terminal.line("options: " + (options or "all at their defaults (--all-config shows them)"))
         terminal.table(
             ("partition", "leader", "replicas", "isr", "start offset", "end offset", "records", "size"),
@@ -256,12 +260,15 @@ def run_describe(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
 def _description(topic: Topic, arguments: argparse.Namespace) -> dict[str, Any]:
     records, all_config = _record_counts(topic, arguments), getattr(arguments, "all_config", False)
+    effective, overrides = topic.config, topic.config_overrides
+    inherited = inherited_retention(effective, overrides)
     return {
         "topic": topic.name,
         "topic_id": topic.topic_id,
         "replication_factor": topic.replication_factor,
         "under_replicated_partitions": [p.number for p in topic.partitions if len(p.isr) < len(p.replicas)],
-        "config": dict(sorted((topic.config if all_config else topic.config_overrides).items())),
+        "config": dict(sorted((effective if all_config else {**inherited, **overrides}).items())),
+        **({"inherited": sorted(inherited)} if inherited else {}),
         "partitions": [
             {
                 "partition": p.number,

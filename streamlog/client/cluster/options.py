@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import TYPE_CHECKING, Any, Literal, overload
+from collections.abc import Collection, Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from streamlog.config import TopicConfig
+from streamlog.config.cluster_config import REMEMBERED_OPTIONS, TOPIC_DEFAULTS
 from streamlog.errors import ConfigError, InvalidReplicationFactorError
 
 if TYPE_CHECKING:
     from streamlog.client.backend import Backend
+
+RETENTION_OPTIONS: Final = {
+    name.replace("_", "."): default.replace("_", ".")
+    for name, default in TOPIC_DEFAULTS.items()
+    if default in REMEMBERED_OPTIONS
+}
+"""The topic options that decide retention and compaction, each with the cluster option that is its default."""
 
 
 @overload
@@ -51,6 +59,15 @@ def different_options(
         for option, field in fields
         if getattr(wanted, field) not in (getattr(effective, field), getattr(original, field))
     ]
+
+
+def inherited_retention(effective: Mapping[str, str], overrides: Collection[str]) -> dict[str, str]:
+    """Return the `RETENTION_OPTIONS` that a topic takes from its cluster, except those at Kafka's defaults."""
+    inherited = {
+        name: effective[name] for name in RETENTION_OPTIONS if name in effective and name not in overrides
+    }
+    defaults = TopicConfig().dotted()
+    return {name: value for name, value in inherited.items() if value != defaults[name]}
 
 
 def checked_factor(topic: str, factor: object) -> int:

@@ -6,7 +6,7 @@ symbolic link that is switched concerns only those that used the link.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from streamlog.cluster.readonly.reader import ClusterReader
@@ -25,12 +25,13 @@ ResultT = TypeVar("ResultT")
 class OpenedReader(ClusterReader):
     """The reads of one read-only cluster."""
 
-    def __init__(self, shared: ClusterReader, path: str) -> None:
+    def __init__(self, shared: ClusterReader, path: str, remembered: Mapping[str, str]) -> None:
         """Create the reader. `shared` is the process's reader of the directory, and `path` is absolute."""
         super().__init__(
             shared.directory, shared.given_config, lambda: None, shared.runtime.lock(), shared.runtime
         )
         self.shared, self.given_location = shared, path
+        self.unstored_options = remembered
         self._next_check_seconds = 0.0
 
     def check_current(self) -> None:

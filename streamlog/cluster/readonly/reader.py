@@ -25,7 +25,7 @@ Not implemented: reading a cluster whose brokers' stores were copied separately.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from functools import cached_property, partial
 from pathlib import Path
@@ -101,6 +101,9 @@ class ClusterReader:
         """
         self.runtime: Runtime = ThreadedRuntime() if runtime is None else runtime
         self.given_config = config
+        self.unstored_options: Mapping[str, str] = {}
+        """The values that this reader was given in place of the directory's remembered options."""
+        self._effective: tuple[int, ClusterConfig, ClusterConfig] = -1, config, config
         self.closed = False
         self._process = os.getpid()
         self.metrics = MetricsRegistry(self.runtime.clock)
@@ -133,7 +136,19 @@ class ClusterReader:
 
     @property
     def config(self) -> ClusterConfig:
-        return self.given_config
+        """The options that the cluster was opened with, and the stored ones."""
+        image = self.image()
+        offset, base, config = self._effective
+        if offset != self.image_offset or base is not self.given_config:
+            offset, base = self.image_offset, self.given_config
+            config = self.config_in(image)
+            self._effective = offset, base, config
+        return config
+
+    def config_in(self, image: ClusterImage) -> ClusterConfig:
+        from streamlog.cluster.dynamic_config import effective
+
+        return effective(self.given_config, image.broker_configs, None, self.unstored_options)
 
     # -- environments ----------------------------------------------------------------------------------------
 
@@ -314,12 +329,10 @@ class ClusterReader:
         return self.topic(name)
 
     def topic_config(self, name: str) -> TopicConfig:
-        return self._config_in(self.image(), self.topic(name))
+        return self._topic_config_in(self.image(), self.topic(name))
 
-    def _config_in(self, image: ClusterImage, topic: TopicImage) -> TopicConfig:
-        from streamlog.cluster.dynamic_config import effective
-
-        return TopicConfig.with_overrides(topic.config, effective(self.given_config, image.broker_configs))
+    def _topic_config_in(self, image: ClusterImage, topic: TopicImage) -> TopicConfig:
+        return TopicConfig.with_overrides(topic.config, self.config_in(image))
 
     def topic_options(self, name: str) -> dict[str, str]:
         return self.topic_config(name).dotted()
@@ -500,7 +513,7 @@ class ClusterReader:
                 self._has_unsaved_watermark = True  # the owner will either store it or die first
                 return state
             now = self._refresh(stores)  # options may have changed since the partition was looked up
-            enough = self._config_in(now, now.topic(partition.topic)).min_insync_replicas
+            enough = self._topic_config_in(now, now.topic(partition.topic)).min_insync_replicas
             untrusted = set(image.isr).difference(stores.audit(self.directory).good_replicas(image))
             mark = replicated_end(stores, snapshot, image, partition.leader_id, state, enough, untrusted)
             marked = msgspec.structs.replace(state, high_watermark=mark)

@@ -276,7 +276,7 @@ class _Verification:
 
     def _compacted(self, image: ClusterImage) -> list[int]:
         """Return the log ids of the topics that are currently compacted."""
-        config = self._reader.config
+        config = self._reader.config_in(image)
         return [
             partition.log_id
             for topic in image.topics.values()

@@ -62,7 +62,7 @@ class Terms(msgspec.Struct, frozen=True):
 
     sync: str | None
     options: dict[str, Any]
-    """The cluster options that differ from their defaults or, if `adopts`, those that were given."""
+    """The cluster options that were given. Unless `adopts`, only remembered ones may have their default."""
     brokers: Any = None
     adopts: bool = False
     """Whether the process takes the owner's values for whatever it did not specify."""

@@ -29,7 +29,7 @@ from streamlog.cluster.sharing.guest_transactions import GuestTransactions
 from streamlog.cluster.sharing.guest_watches import GuestWatcher, GuestWatches
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
 from streamlog.cluster.sharing.link import Link
-from streamlog.cluster.sharing.terms import config_of
+from streamlog.cluster.sharing.terms import config_of, without_remembered
 from streamlog.core.group.group_events import JoinGroup, OffsetCommit
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
@@ -208,7 +208,8 @@ class Guest(GuestReader):
             self.terms = frames.Terms(None, {}, None, adopts=True)
         elif not self.link.admission.done:
             self.presence.record_terms(self.sync, self.terms.options)
-            self.terms = msgspec.structs.replace(self.terms, brokers=None)  # `add_broker` may change it
+            # `add_broker` may change the number of brokers, and the owner has stored the remembered options.
+            self.terms = msgspec.structs.replace(without_remembered(self.terms), brokers=None)
 
     def _on_status(self, status: frames.Status) -> None:
         before, self._status = self._status, status

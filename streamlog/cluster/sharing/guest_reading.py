@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 import msgspec
 
 from streamlog.broker.partitions.partition import load_epochs
-from streamlog.cluster.dynamic_config import effective
 from streamlog.cluster.readonly.high_watermark import replicated_end
 from streamlog.cluster.readonly.partitions import ReaderPartition
 from streamlog.cluster.readonly.reader import ClusterReader
@@ -68,7 +67,6 @@ class GuestReader(ClusterReader):
         super().__init__(stores.directory.path, config, lambda: None, runtime.lock(), runtime)
         self.directory.read_only = False
         self._shared = stores
-        self._effective: tuple[int, ClusterConfig, ClusterConfig] = -1, config, config
         self._watermarks: dict[int, tuple[int, int]] = {}
         """By log id, a leader epoch and the highest high watermark that is known in it."""
 
@@ -94,17 +92,6 @@ class GuestReader(ClusterReader):
 
     def owner_incarnation(self) -> str | None:
         return self._shared.owner_incarnation()
-
-    @property
-    def config(self) -> ClusterConfig:
-        """The options that the cluster was opened with, and the changes by `alter_config`."""
-        image, given = self.image(), self.given_config
-        offset, base, config = self._effective
-        if offset != self.image_offset or base is not given:
-            offset = self.image_offset
-            config = effective(given, image.broker_configs)
-            self._effective = offset, given, config
-        return config
 
     @property
     def metadata_version(self) -> int:

@@ -27,7 +27,15 @@ from streamlog.cluster.sharing.direct_produce import write_directly
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers
 from streamlog.cluster.sharing.host_watches import HostWatches
 from streamlog.cluster.sharing.server import Server, Session
-from streamlog.cluster.sharing.terms import check_brokers, check_terms, check_version, terms_of
+from streamlog.cluster.sharing.terms import (
+    check_brokers,
+    check_remembered,
+    check_terms,
+    check_version,
+    remembered_of,
+    terms_of,
+    without_remembered,
+)
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import InvalidRequestError, NetworkError, StreamlogError
 from streamlog.format.batch import parse_batch
@@ -51,6 +59,7 @@ class _Guest:
 
     def __init__(self, visitor: frames.Visitor, watches: HostWatches, status: frames.Status) -> None:
         self.incarnation = visitor.incarnation
+        self.pid, self.terms = visitor.pid, visitor.terms
         self.producer_name = f"{PROCESS}{visitor.pid}"
         self.watches = watches
         self.status = status
@@ -80,7 +89,7 @@ class Host(Server):
         super().__init__(brokers.runtime, transport, listener, brokers.directory.location, [])
         self.workers = Workers(brokers.runtime, "streamlog-host-call")
         self._brokers = brokers
-        self._terms = terms_of(brokers.sync, brokers.given_config)
+        self._terms = without_remembered(terms_of(brokers.sync, brokers.given_config))
         self._plugin = plugin
         self._hand_over, self._adopts = hand_over, adopts
         self._guests: dict[str, Session] = {}
@@ -191,9 +200,11 @@ class Host(Server):
             check_brokers(self.location, visitor.terms, len(brokers.metadata.image.brokers))
             if not self._adopts:
                 check_terms(self.location, pid, visitor.terms, self._terms)
+            self._check_remembered(visitor)
             if visitor.incarnation != brokers.own_name and self._hand_over(visitor.priority):
                 raise EOFError  # the visitor tries again until there is a new owner
             check_terms(self.location, pid, visitor.terms, self._terms)
+            brokers.record_opening(remembered_of(visitor.terms), cleans_on_close=not visitor.terms.adopts)
         except StreamlogError as error:
             self.send(session, frames.Rejected(error))
             session.connection.flush()
@@ -209,6 +220,16 @@ class Host(Server):
         self._guests[visitor.incarnation] = session
         self._departures.connected(visitor.incarnation)
         self.send(session, frames.Welcome(pid, self._terms, self._status, producer_ids))
+
+    def _check_remembered(self, visitor: frames.Visitor) -> None:
+        """Raise ConfigError if a running process has passed another value for a remembered option."""
+        if not remembered_of(visitor.terms):
+            return
+        # A guest writes its file only after its admission, and may still be reconnecting after a takeover.
+        others = [(session.guest.pid, session.guest.terms.options) for session in self._guests.values()]
+        others += [(other.pid, other.terms[1]) for other in guests.live_guests(self.location) if other.terms]
+        for pid, options in others:
+            check_remembered(self.location, pid, visitor.terms, options)
 
     # -- requests --------------------------------------------------------------------------------------------
 

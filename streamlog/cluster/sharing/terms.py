@@ -1,23 +1,40 @@
-"""The version and options on which all processes of a shared directory must agree."""
+"""The version and options on which all processes of a shared directory must agree.
+
+The options that the directory remembers are an exception. A process may omit them, so they can differ only
+between two processes that both pass a value.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 from typing import Any
 
+import msgspec
+
 from streamlog.cluster.sharing import frames
 from streamlog.cluster.sharing.frames import Terms
 from streamlog.config import ClusterConfig
+from streamlog.config.cluster_config import REMEMBERED_OPTIONS
 from streamlog.errors import ConfigError, UnsupportedVersionError
 from streamlog.errors.wording import plural
 from streamlog.storage.permissions import is_for_group
 from streamlog.version import VERSION
 
 
-def terms_of(sync: str, config: ClusterConfig, brokers: int | None = None) -> Terms:
-    """Return the terms of a program, which requires the defaults for the options that it does not give."""
+def terms_of(
+    sync: str, config: ClusterConfig, brokers: int | None = None, remembered: Collection[str] = ()
+) -> Terms:
+    """Return the terms of a program, which requires the defaults for the options that it does not give.
+
+    `remembered` has Kafka's names of the remembered options that it gives.
+    """
     defaults = ClusterConfig()
-    names = [name for name in config.__struct_fields__ if getattr(config, name) != getattr(defaults, name)]
+    given = {name.replace(".", "_") for name in remembered}
+    names = [
+        name
+        for name in config.__struct_fields__
+        if name in given or getattr(config, name) != getattr(defaults, name)
+    ]
     return Terms(sync, _values(config, names), brokers)
 
 
@@ -31,6 +48,16 @@ def adopting_terms(
 
 def config_of(terms: Terms) -> ClusterConfig:
     return ClusterConfig.from_options(terms.options)
+
+
+def remembered_of(terms: Terms) -> dict[str, str]:
+    """Return the remembered options that a process has passed, in their stored form."""
+    return config_of(terms).remembered(terms.options)
+
+
+def without_remembered(terms: Terms) -> Terms:
+    options = {name: value for name, value in terms.options.items() if name not in REMEMBERED_OPTIONS}
+    return msgspec.structs.replace(terms, options=options)
 
 
 def check_version(location: str, pid: int | None, protocol: int, version: str) -> None:
@@ -58,20 +85,36 @@ def check_brokers(location: str, wanted: Terms, count: int) -> None:
 
 def check_terms(location: str, pid: int | None, wanted: Terms, present: Terms) -> None:
     """Raise ConfigError for the first option in which a new process differs from the process `pid`."""
+    if wanted.sync not in (None, present.sync):
+        raise _difference(location, pid, "sync", wanted.sync, present.sync)
     new, old = config_of(wanted), config_of(present)
-    names = wanted.options if wanted.adopts else new.__struct_fields__
-    pairs = [(name, getattr(new, name, None), getattr(old, name, None)) for name in names]
-    for option, value, effective in [("sync", wanted.sync or present.sync, present.sync), *pairs]:
+    for option in wanted.options if wanted.adopts else new.__struct_fields__:
+        value, effective = getattr(new, option, None), getattr(old, option, None)
+        if value == effective or option in REMEMBERED_OPTIONS:
+            continue
         # The directory remembers its group, so a process can have opened it without that option.
-        if value != effective and not (option == "unix_group" and is_for_group(location, value)):
-            raise ConfigError(
-                f"{location} is already open in process {pid} with a different value for {option}: "
-                f"{effective!r:.100}, not {value!r:.100}; all processes must open it with the same options",
-                option=option,
-                value=value,
-                allowed=repr(effective),
-                pid=pid,
-            )
+        if not (option == "unix_group" and is_for_group(location, value)):
+            raise _difference(location, pid, option, value, effective)
+    check_remembered(location, pid, wanted, present.options)
+
+
+def check_remembered(location: str, pid: int | None, wanted: Terms, options: dict[str, Any]) -> None:
+    """Raise ConfigError if the process `pid`, which passed `options`, has another value for a remembered one."""
+    new, old = config_of(wanted), ClusterConfig.from_options(options)
+    for option in sorted(REMEMBERED_OPTIONS.intersection(wanted.options, options)):
+        if getattr(new, option) != getattr(old, option):
+            raise _difference(location, pid, option, getattr(new, option), getattr(old, option))
+
+
+def _difference(location: str, pid: int | None, option: str, value: object, effective: object) -> ConfigError:
+    return ConfigError(
+        f"{location} is already open in process {pid} with a different value for {option}: "
+        f"{effective!r:.100}, not {value!r:.100}; all processes must open it with the same options",
+        option=option,
+        value=value,
+        allowed=repr(effective),
+        pid=pid,
+    )
 
 
 def _values(config: ClusterConfig, names: list[str]) -> dict[str, Any]:

@@ -32,6 +32,7 @@ from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
 from streamlog.connectors.mirror.mirror_marks import marks_after, require_no_divergence
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place, Point, Positions
+from streamlog.connectors.mirror.mirror_retention import synchronized_options
 from streamlog.connectors.mirror.mirror_topics import (
     MirroredTopic,
     Wanted,
@@ -235,11 +236,11 @@ class Mirror:
         for topic in self.topics.values():
             [place, *_] = topic.places
             previous = self._positions.options.get(place)
-            if previous == topic.options:
+            if previous == synchronized_options(topic):
                 continue
-            if previous is not None:
+            if previous is not None or topic.inherited:
                 self.topics[topic.name] = apply_option_changes(self._target, topic, previous)
-            changed[place] = topic.options
+            changed[place] = synchronized_options(topic)
         if changed:
             assert self._producer is not None
             self._positions.store_options(self._producer, changed)

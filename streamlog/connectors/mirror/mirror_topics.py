@@ -17,7 +17,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import msgspec
 
 from streamlog.client.cluster.internals import images_of, topic_options
+from streamlog.client.cluster.options import RETENTION_OPTIONS
 from streamlog.connectors.mirror.mirror_positions import Place
+from streamlog.connectors.mirror.mirror_retention import cluster_retention, inherited_changes
 from streamlog.errors import ConfigError, InvalidPartitionsError, UnknownTopicOrPartitionError
 
 if TYPE_CHECKING:
@@ -57,6 +59,7 @@ class MirroredTopic(msgspec.Struct, frozen=True):
         lacking: The number of partitions that had to be added to the target topic.
         offsets: The number of source offsets that remained to be copied when the mirror started.
         left_out: The options that were not applied to the target topic.
+        inherited: The retention and compaction options that the source topic takes from its cluster.
     """
 
     name: str
@@ -69,6 +72,7 @@ class MirroredTopic(msgspec.Struct, frozen=True):
     lacking: int = 0
     offsets: int = 0
     left_out: tuple[str, ...] = ()
+    inherited: dict[str, str] = {}
 
     @property
     def places(self) -> list[Place]:
@@ -118,13 +122,23 @@ def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> l
     existing = images_of(target, names)
     brokers = len(target.brokers) if len(existing) < len(names) else 0
     topics = []
-    for name, topic in images_of(source, names).items():
+    images = images_of(source, names)
+    retention = cluster_retention(source, images)
+    for name, topic in images.items():
+        inherited = {option: value for option, value in retention.items() if option not in topic.config}
         count, replicas = len(topic.partitions), len(topic.partitions[0].replicas)
         copy = existing.get(name)
         if copy is None:
             topics.append(
                 MirroredTopic(
-                    name, topic.topic_id, "", count, min(replicas, brokers), topic.config, is_new=True
+                    name,
+                    topic.topic_id,
+                    "",
+                    count,
+                    min(replicas, brokers),
+                    topic.config,
+                    is_new=True,
+                    inherited=inherited,
                 )
             )
             continue
@@ -148,6 +162,7 @@ def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> l
                 topic.config,
                 is_new=False,
                 lacking=count - target_count,
+                inherited=inherited,
             )
         )
     return topics
@@ -197,23 +212,34 @@ def create_copy(target: Cluster, topic: MirroredTopic) -> MirroredTopic:
     return msgspec.structs.replace(topic, copy_id=created.topic_id, left_out=tuple(sorted(left_out)))
 
 
-def apply_option_changes(target: Cluster, topic: MirroredTopic, previous: Mapping[str, str]) -> MirroredTopic:
-    """Apply to the target the options that differ between `previous` and the source's current ones."""
+def apply_option_changes(
+    target: Cluster, topic: MirroredTopic, previous: Mapping[str, str] | None
+) -> MirroredTopic:
+    """Apply to the target the options that have changed in the source.
+
+    `previous` is the last result of `synchronized_options`, or `None` if the topic has not been mirrored yet.
+    """
+    before = topic.options if previous is None else previous
     changes = {
         option: topic.options.get(option)
-        for option in {**previous, **topic.options}
-        if topic.options.get(option) != previous.get(option)
+        for option in {**before, **topic.options}
+        if topic.options.get(option) != before.get(option) and option not in RETENTION_OPTIONS.values()
     }
     applicable, rejected = applicable_options(target, changes, topic.replicas)
-    rejected += _set_options(target.topic(topic.name), applicable)
-    left_out = (set(topic.left_out) - set(changes)) | {name for name in rejected if name in topic.options}
+    copy = target.topic(topic.name)
+    rejected += _set_options(copy, applicable)
+    rejected += _set_options(copy, inherited_changes(copy, topic, previous or {}))
+    left_out = (set(topic.left_out) - set(changes)) | {
+        name for name in rejected if name in topic.options | topic.inherited
+    }
     return msgspec.structs.replace(topic, left_out=tuple(sorted(left_out)))
 
 
 def _set_options(topic: Topic, options: Mapping[str, str | None]) -> list[str]:
     """Set topic options, and return the names of those that the target's brokers reject."""
     try:
-        topic.alter_config(options)
+        if options:
+            topic.alter_config(options)
         return []
     except ConfigError:
         if len(options) <= 1:

@@ -51,6 +51,8 @@ FIRST_LOG_ID: Final = 16
 NO_LEADER: Final = -1
 CLUSTER_DEFAULT: Final = ""
 """The key in `ClusterImage.broker_configs` for cluster-wide defaults (Kafka's empty resource name)."""
+OPEN_OPTIONS: Final = "open"
+"""The key in `ClusterImage.broker_configs` for the options of `open` that the directory remembers."""
 
 CONSUMER_OFFSETS_TOPIC: Final = "__consumer_offsets"
 TRANSACTION_STATE_TOPIC: Final = "__transaction_state"
@@ -244,7 +246,7 @@ class TopicConfigChanged(msgspec.Struct, frozen=True, tag="config", array_like=T
 
 
 class ConfigChanged(msgspec.Struct, frozen=True, tag="broker-config", array_like=True):
-    """The complete set of dynamic options for a broker, or for the cluster if the id is ""."""
+    """The complete set of dynamic options for a broker, or for `CLUSTER_DEFAULT` or `OPEN_OPTIONS`."""
 
     broker_id: str
     config: dict[str, str]

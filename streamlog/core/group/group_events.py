@@ -182,6 +182,9 @@ class ExpireOffsets(msgspec.Struct, frozen=True, gc=False):
     The host sends it every offsets.retention.check.interval.ms.
     """
 
+    retention_ms: int | None = None
+    """The present retention, which can differ from that in the group's limits."""
+
 
 class TopicsDeleted(msgspec.Struct, frozen=True, gc=False):
     """A notification that topics were deleted. The offsets committed for them are deleted too."""

@@ -247,7 +247,7 @@ class GroupMachine(Machine):
             case DeleteGroup():
                 group_offsets.delete_group(draft, self._offsets, self._held, event)
             case ExpireOffsets():
-                group_offsets.expire_offsets(draft, self._offsets, self._held)
+                group_offsets.expire_offsets(draft, self._offsets, self._held, event.retention_ms)
             case TopicsDeleted():
                 group_offsets.delete_topic_offsets(draft, self._offsets, self._held, event.topics)
             case StaleOffsets():

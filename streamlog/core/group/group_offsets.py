@@ -199,7 +199,7 @@ def delete_group(draft: GroupDraft, offsets: Offsets, held: HeldRecords, event: 
         draft.reply(event.token, DeleteGroupReply())
 
 
-def expire_offsets(draft: GroupDraft, offsets: Offsets, held: HeldRecords) -> None:
+def expire_offsets(draft: GroupDraft, offsets: Offsets, held: HeldRecords, retention_ms: int | None) -> None:
     """Expire old offsets (KIP-211), and delete an empty group that has no committed or held offsets left."""
     group, draft.counted_as = draft.group, "expiration"
     expired = [
@@ -207,7 +207,7 @@ def expire_offsets(draft: GroupDraft, offsets: Offsets, held: HeldRecords) -> No
         for partition, committed in offsets.items()
         if not (held and encode_offset_key(draft.group_id, partition) in held)
         and (since_ms := _expires_since(draft, partition, committed)) is not None
-        and draft.wall_ms - since_ms >= draft.limits.offsets_retention_ms
+        and draft.wall_ms - since_ms >= (retention_ms or draft.limits.offsets_retention_ms)
     ]
     if len(expired) == len(offsets) and group.state is State.EMPTY and not (group.pending or held):
         _delete_with_offsets(draft, offsets)

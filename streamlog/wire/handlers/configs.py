@@ -11,12 +11,13 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from streamlog.broker.requests.coordinator_api import share_events
-from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS, alter_config, effective
+from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS, alter_config
 from streamlog.cluster.remote_clients.serving_clients import check_name, check_share_options
 from streamlog.cluster.share_groups import group_names
 from streamlog.config import ClusterConfig, Option, TopicConfig
 from streamlog.config.cluster_config import TOPIC_DEFAULTS
 from streamlog.config.share_config import ShareGroupConfig
+from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
 from streamlog.errors import ConfigError, InvalidRequestError, StreamlogError, UnsupportedVersionError
 from streamlog.wire.handlers import error_messages
 from streamlog.wire.handlers.exchange import Exchange
@@ -181,7 +182,7 @@ def _broker_entries(exchange: Exchange, broker_id: int | None) -> list[Message]:
     """Describe a broker's options and listener addresses. For `broker_id=None`, describe the defaults."""
     cluster, of_listener = exchange.cluster, listener_values(exchange)
     stored = cluster.metadata.image.broker_configs
-    values = effective(cluster.given_config, stored, broker_id).dotted()
+    values = cluster.config_of(broker_id).dotted()
     of_brokers = _broker_synonyms(cluster, broker_id)
     entries = []
     for option in ClusterConfig.options():
@@ -225,10 +226,11 @@ def _broker_synonyms(cluster: BrokerCluster, broker_id: int | None) -> Callable[
     """Return a function that lists a broker option's values and sources, the effective one first."""
     stored = cluster.metadata.image.broker_configs
     defaults, given = ClusterConfig().dotted(), cluster.given_config.dotted()
+    static = {name: value for name, value in given.items() if value != defaults.get(name)}
     levels = (
         (DYNAMIC_BROKER_CONFIG, {} if broker_id is None else stored.get(str(broker_id), {})),
         (DYNAMIC_DEFAULT_BROKER_CONFIG, stored.get("", {})),
-        (STATIC_BROKER_CONFIG, {name: value for name, value in given.items() if value != defaults.get(name)}),
+        (STATIC_BROKER_CONFIG, {**static, **stored.get(OPEN_OPTIONS, {}), **cluster.unstored_options}),
         (DEFAULT, defaults),
     )
     return lambda dotted: [

@@ -14,7 +14,7 @@ from streamlog.broker.controller import metadata
 from streamlog.core.cluster.cluster_image import ClusterImage
 from streamlog.errors import TopicAlreadyExistsError
 from tests.sharing import guest_of
-from tests.waiting import wait_until
+from tests.waiting import until
 
 
 def declare(cluster: Cluster) -> streamlog.Topic:
@@ -78,7 +78,7 @@ def test_declaration_survives_a_reassignment() -> None:
     with streamlog.open(":memory:", brokers=2) as cluster:
         topic = cluster.create_topic("t", partitions=2, replication_factor=1)
         cluster.reassign("t", {0: [0, 1], 1: [1, 0]})
-        wait_until(lambda: len(topic[0].isr) == 2)
+        until(lambda: len(topic[0].isr) == 2)
         assert cluster.create_topic("t", replication_factor=1, exist_ok=True).replication_factor == 2
 
 

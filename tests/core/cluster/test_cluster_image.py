@@ -157,7 +157,8 @@ def test_records_and_checkpoints_in_the_single_broker_format_still_load() -> Non
         assert each.brokers == {0: BrokerImage("i-0", 0, False, False)}
         assert each.active_brokers() == [0]
         assert each.partition("t", 2) == PartitionImage(18, (0,), (0,), 0, 0, 0, (), (), False)
-    assert restored.checkpoint() == image.checkpoint()
+    # Only the records show how the topic was created.
+    assert restored.checkpoint() == msgspec.structs.replace(image.checkpoint(), originals={})
 
 
 def test_a_partition_under_reassignment_knows_its_targets() -> None:

@@ -1,0 +1,186 @@
+"""Retention and compaction of one replica: plan in a snapshot, and have its broker apply the result.
+
+`housekeeping` and `closing_cleanup` decide when these run.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import TYPE_CHECKING, Final
+
+from streamlog.broker.partitions.maintenance import (
+    RaiseLogStart,
+    SaveCleanerCheckpoint,
+    SwapCompacted,
+    TrimHead,
+)
+from streamlog.broker.partitions.partition import Partition, is_untrimmed
+from streamlog.broker.partitions.reading import aborted_of
+from streamlog.broker.turns.pending import INTERNAL_WAIT_MS
+from streamlog.errors import CorruptStoreError, StreamlogError
+from streamlog.runtime import WARNING, Logger
+
+if TYPE_CHECKING:
+    from streamlog.broker.broker import Broker
+    from streamlog.cluster.cluster import BrokerCluster
+    from streamlog.storage.cleaner import CleanerCheckpoint, CompactionWork, ProducerTail
+    from streamlog.storage.retention import Outline
+
+OUTLINES_PER_CHECK: Final = 1024
+
+
+def try_to_retain(
+    broker: Broker, partition: Partition, retention_ms: int, must_pause: Callable[[], bool] = bool
+) -> bool | None:
+    """Apply retention, and return whether the log start offset advanced.
+
+    Return None if an unfinished deletion still counts toward the log's size. If `must_pause` returns true, only
+    the batches that have been examined so far are deleted.
+    """
+    view, config = partition.view, partition.config
+    if view is None or not config.deletes or view.log_start_offset == view.log_end_offset:
+        return False
+    if not partition.serves:
+        return False  # a follower gets its log start offset from the leader
+    from streamlog.storage import retention
+
+    view, snapshot = broker.reader.open(partition)
+    with snapshot:
+        if partition in broker.deletions.trimming or partition.view is not view:
+            return None
+        if is_untrimmed(snapshot, partition.log_id, view.log_start_offset):
+            broker.post(TrimHead(partition))
+            return None
+        start = retention.plan_retention(
+            _until(must_pause, retention.iterate_outlines(snapshot, partition.log_id, view.log_start_offset)),
+            now_ms=broker.clock.wall_ms(),
+            retention_ms=retention_ms,
+            retention_bytes=config.retention_bytes,
+            size_bytes=view.size_bytes,
+            log_start_offset=view.log_start_offset,
+            high_watermark=view.high_watermark,
+        )
+    if start <= view.log_start_offset:
+        return False
+    broker.call(RaiseLogStart(partition, start, view.truncation_count), INTERNAL_WAIT_MS)
+    return True
+
+
+def _until(must_pause: Callable[[], bool], outlines: Iterable[Outline]) -> Iterator[Outline]:
+    for count, outline in enumerate(outlines, 1):
+        yield outline
+        if not count % OUTLINES_PER_CHECK and must_pause():
+            return
+
+
+def due_compaction(
+    cluster: BrokerCluster,
+    partition: Partition,
+    *,
+    force: bool = False,
+    to_end: bool = False,
+    is_short: bool = False,
+) -> CompactionWork | None:
+    """Return the compaction work for a partition, or None if it is not dirty enough.
+
+    Args:
+        force: Ignore `min.cleanable.dirty.ratio`.
+        to_end: Include the newest batch, and those within `min.compaction.lag.ms`.
+        is_short: Examine only a limited dirty range, or continue a paused pass.
+    """
+    view, config, log_id = partition.view, partition.config, partition.log_id
+    if view is None:
+        return None
+    from streamlog.storage import cleaner
+
+    now_ms = cluster.runtime.clock.wall_ms()
+    with partition.home.environment.snapshot() as snapshot:
+        try:
+            checkpoint = cleaner.load_cleaner_checkpoint(snapshot, log_id)
+        except CorruptStoreError:
+            checkpoint = None  # only a cache: the pass starts at the log start and writes a new one
+        first_dirty = cleaner.first_dirty_offset(checkpoint, view.log_start_offset, view.log_end_offset)
+        paused = checkpoint.paused if is_short and checkpoint is not None else None
+        if paused is not None and first_dirty <= paused.end_offset <= view.last_stable_offset:
+            end_offset = paused.end_offset
+        else:
+            paused = None
+            sample_end = cleaner.sample_end_offset(snapshot, log_id, first_dirty) if is_short else None
+            limit = min(view.last_stable_offset, sample_end or view.last_stable_offset)
+            end_offset = cleaner.cleanable_end_offset(
+                snapshot, log_id, first_dirty, limit, now_ms, config.min_compaction_lag_ms
+            )
+            if to_end:
+                end_offset = max(end_offset, view.last_stable_offset)
+            sample = None if sample_end is None else (sample_end, view.log_end_offset)
+            dirtiness = cleaner.measure_dirty(
+                snapshot, log_id, first_dirty, end_offset, view.size_bytes, cluster.runtime.give_way, sample
+            )
+            if not cleaner.needs_compaction(
+                dirtiness,
+                now_ms=now_ms,
+                min_cleanable_dirty_ratio=0.0 if force else config.min_cleanable_dirty_ratio,
+                max_compaction_lag_ms=config.max_compaction_lag_ms,
+                next_delete_horizon_ms=-1 if checkpoint is None else checkpoint.next_delete_horizon_ms,
+            ):
+                return None
+        aborted = [] if partition.producers is None else aborted_of(partition, snapshot, 0, end_offset)
+    return cleaner.CompactionWork(
+        view.log_start_offset,
+        first_dirty,
+        end_offset,
+        now_ms,
+        config.delete_retention_ms,
+        aborted,
+        producers=producer_tails(partition),
+        map_bytes_max=cluster.config.log_cleaner_dedupe_buffer_size,
+        is_replicated=cluster.is_replicated,
+        paused=paused,
+    )
+
+
+def compact_once(
+    partition: Partition,
+    truncations: int,
+    work: CompactionWork,
+    *,
+    must_stop: Callable[[], bool] = bool,
+    must_pause: Callable[[], bool] = bool,
+) -> tuple[int, CleanerCheckpoint | None]:
+    """Run one pass. Return the change in the log's size, and the new checkpoint unless the pass was abandoned.
+
+    Args:
+        truncations: The partition's count from before `work` was planned.
+        must_stop: Returns whether to abandon the pass.
+        must_pause: Returns whether to end the pass early and store its position.
+    """
+    from streamlog.storage.cleaner import Compaction
+
+    broker, change = partition.home, 0
+    compaction = Compaction(broker.environment, partition.log_id, work, broker.runtime.give_way)
+    for plan in compaction.plans(must_pause):
+        if must_stop():
+            return change, None
+        swapped: int | None = broker.call(SwapCompacted(partition, truncations, plan), INTERNAL_WAIT_MS)
+        if swapped is None:
+            return change, None  # the log was truncated or its topic deleted
+        change += swapped
+    broker.call(SaveCleanerCheckpoint(partition, truncations, compaction.checkpoint), INTERNAL_WAIT_MS)
+    return change, compaction.checkpoint
+
+
+def producer_tails(partition: Partition) -> dict[int, ProducerTail]:
+    """Return the position of each producer's last batch. Compaction keeps that batch even if it is empty."""
+    table = partition.producers
+    if table is None:
+        return {}
+    from streamlog.storage.cleaner import ProducerTail
+
+    return {
+        producer_id: ProducerTail(state.last_offset if state.batches else None, state.producer_epoch)
+        for producer_id, state in dict(table.states).items()
+    }
+
+
+def log_failure(error: StreamlogError) -> None:
+    Logger("streamlog.cleaner").log(WARNING, "retention or compaction failed and will be retried: %s", error)

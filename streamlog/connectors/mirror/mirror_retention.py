@@ -1,0 +1,71 @@
+"""Give a copy the retention and compaction that its source topic inherits from the source cluster.
+
+Unlike an option of the topic, an inherited value was not chosen for this topic. So it never replaces a value that
+was set on the copy, and it never makes a copy keep less than the target was set up to keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+from typing import TYPE_CHECKING
+
+from streamlog.client.cluster.options import RETENTION_OPTIONS, inherited_retention
+from streamlog.config import TopicConfig
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.topic import Topic
+    from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+    from streamlog.core.cluster.cluster_image import TopicImage
+
+
+def cluster_retention(source: Cluster, topics: Mapping[str, TopicImage]) -> dict[str, str]:
+    """Return the values that topics inherit from a cluster, without describing each of them."""
+    inherited: dict[str, str] = {}
+    unknown = set(RETENTION_OPTIONS)
+    for name, topic in topics.items():
+        if not unknown <= topic.config.keys():
+            inherited |= inherited_retention(source.topic(name).config, topic.config)
+            unknown &= topic.config.keys()
+    return inherited
+
+
+def synchronized_options(topic: MirroredTopic) -> dict[str, str]:
+    """Return the options that the mirror stores to detect changes. Inherited ones have their cluster names."""
+    return {
+        **topic.options,
+        **{RETENTION_OPTIONS[option]: value for option, value in topic.inherited.items()},
+    }
+
+
+def inherited_changes(
+    copy: Topic, topic: MirroredTopic, previous: Mapping[str, str]
+) -> dict[str, str | None]:
+    """Return the changes to a copy's options. `previous` is the last result of `synchronized_options`."""
+    changed = {
+        option: (previous.get(cluster_name), topic.inherited.get(option))
+        for option, cluster_name in RETENTION_OPTIONS.items()
+        if option not in topic.options and previous.get(cluster_name) != topic.inherited.get(option)
+    }
+    if not changed:
+        return {}
+    effective, overrides, defaults = copy.config, copy.config_overrides, TopicConfig().dotted()
+    changes: dict[str, str | None] = {}
+    for option, (old, new) in changed.items():
+        if option in overrides:
+            if overrides[option] == old:  # the mirror has set it
+                changes[option] = new
+        elif new is not None:
+            present = effective.get(option, defaults[option])
+            if _keeps_more(option, new, present) or (topic.is_new and present == defaults[option]):
+                changes[option] = new
+    return changes
+
+
+def _keeps_more(option: str, value: str, other: str) -> bool:
+    """Return whether a topic keeps at least as many records with `value` as with `other`."""
+    if option == "cleanup.policy":
+        return set(value.split(",")) <= {"", *other.split(",")}
+    first, second = (inf if float(text) < 0 else float(text) for text in (value, other))
+    return first >= second
