@@ -477,8 +477,8 @@ class Topic(TopicInfo):
         """Read the topic's committed records into an Arrow table, for use with DuckDB, Polars or pandas.
 
         The table has the columns `offset`, `partition`, `timestamp`, `key` and `headers`, followed by the
-        value columns. Records that were read from CSV get their inferred column types. This method requires
-        the `arrow` extra.
+        value columns. Records that were read from CSV get their inferred column types. A field of mixed types
+        becomes text, with a warning. This method requires the `arrow` extra.
 
         Args:
             value: The format of the values. `"json"` creates a column for each field of the JSON objects.
@@ -493,8 +493,7 @@ class Topic(TopicInfo):
             A `pyarrow.Table`.
 
         Raises:
-            DeserializationError: A record cannot be decoded, or its types conflict with earlier records. The
-                error has the offset of the first such record.
+            DeserializationError: A record cannot be decoded. The error has the offset of the first such record.
             UnsupportedOperationError: The `arrow` extra is not installed.
             ConfigError: An argument is invalid.
         """
@@ -522,7 +521,7 @@ class Topic(TopicInfo):
             A `pyarrow.RecordBatchReader`.
 
         Raises:
-            DeserializationError: A record cannot be decoded, or its types conflict with earlier records.
+            DeserializationError: A record cannot be decoded.
             UnsupportedOperationError: The `arrow` extra is not installed.
             ConfigError: An argument is invalid.
         """
