@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from streamlog import pitfalls
 from streamlog.errors import DeliveryError, InvalidRecordError, StreamlogError, TransactionAbortableError
-from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.record import Record, TopicPartition
@@ -34,15 +34,21 @@ class BlockedPartitions:
         """If keyless records caused `failure`, block their partitions and return `True`."""
         if not isinstance(failure, InvalidRecordError):
             return False
-        found = {
+        first_keyless = {
             tp: next((record.offset for record in batch if record.key is None), None)
             for tp, batch in by_partition.items()
             if tp.topic == failure.topic
         }
-        new = {tp: offset for tp, offset in found.items() if offset is not None}
+        new = {tp: offset for tp, offset in first_keyless.items() if offset is not None}
         self._offsets |= new
-        if new:
-            Logger().log(WARNING, "%s", self._error())
+        for tp, offset in sorted(new.items()):
+            pitfalls.warn(
+                "mirror-stops-at-keyless-record",
+                f"partition {tp}",
+                f"the mirror stopped copying at offset {offset}, because the record has no key and the target "
+                "topic is compacted",
+                count=0,
+            )
         return bool(new)
 
     def filter_records(self, records: list[Record]) -> list[Record]:

@@ -136,7 +136,7 @@ def test_record_rejected_by_the_target_stops_the_mirror(cluster: Cluster, other:
 
 @pytest.mark.parametrize("target", ["directory", "kafka"])
 def test_keyless_record_for_a_compacted_topic_blocks_only_its_partition(
-    cluster: Cluster, other: Cluster, target: str
+    cluster: Cluster, other: Cluster, target: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     fill(cluster, "alpha", 50)
     fill(cluster, "zeta", 50)
@@ -152,6 +152,10 @@ def test_keyless_record_for_a_compacted_topic_blocks_only_its_partition(
         with pytest.raises(InvalidRecordError, match=r"latest-1 at offset 7: .*cleanup.policy") as raised:
             streamlog.mirror(cluster, destination)
     assert (raised.value.topic, raised.value.partition, raised.value.offset) == ("latest", 1, 7)
+    [warning] = [
+        message for message in caplog.messages if message.endswith("[mirror-stops-at-keyless-record]")
+    ]
+    assert warning.startswith("partition latest-1: the mirror stopped copying at offset 7")
     source = contents(cluster, "latest")
     assert contents(other, "latest") == [source[0], source[1][:7]]
     assert [contents(other, name) for name in ("alpha", "zeta")] == [
