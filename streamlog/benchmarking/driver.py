@@ -9,6 +9,7 @@ from math import ceil
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
 from streamlog.client.producing.partitioner import Crc32Partitioner
 from streamlog.runtime.clock import monotonic_seconds
 
@@ -85,7 +86,10 @@ class Driver:
         """Send the records."""
         name = "streamlog-benchmark-driver" if self._is_atomic else None
         with (
-            self._cluster.producer(linger_ms=LINGER_MS, transactional_id=name) as producer,
+            explaining_sizes(self._cluster),
+            self._cluster.producer(
+                linger_ms=LINGER_MS, transactional_id=name, **any_size(self._cluster)
+            ) as producer,
             producer.transaction() if self._is_atomic else nullcontext(),
         ):
             self.started = monotonic_seconds()

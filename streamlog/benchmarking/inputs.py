@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from streamlog.backends.local.opening import open_cluster
 from streamlog.benchmarking.settings import RECORDS_MAX
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.cluster.topic import Topic, committed_reader
 from streamlog.client.serde import resolve_serializer
 from streamlog.connectors.files.file_source import FileSource, files
@@ -73,7 +74,9 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
         given = file_source(given)
     with ExitStack() as stack:
         if isinstance(given, FileSource):
-            cluster = stack.enter_context(open_cluster(":memory:", sync="off", log_retention_ms=-1))
+            cluster = stack.enter_context(
+                open_cluster(":memory:", sync="off", log_retention_ms=-1, message_max_bytes=RECORD_BYTES_MAX)
+            )
             yield Inputs(_of_topic(_copied(given, cluster), stack), "the file")
         elif isinstance(given, Topic):
             yield Inputs(_of_topic(given, stack), f"topic {given.name!r}", given._cluster)

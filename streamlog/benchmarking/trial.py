@@ -19,6 +19,7 @@ from streamlog.benchmarking.pipelines import Command, Pipeline
 from streamlog.benchmarking.registries import InputSchemas
 from streamlog.benchmarking.threads import Background
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.errors import BenchmarkError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
@@ -92,6 +93,7 @@ class Trials:
                 num_partitions=settings.partitions,
                 auto_create_topics=True,
                 log_retention_ms=-1,
+                message_max_bytes=RECORD_BYTES_MAX,
             )
         )
         self._schemas.copy_to(cluster)

@@ -10,6 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
+from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.serde import resolve_serializer
 from streamlog.config.durations import duration_ms
 from streamlog.errors import SerializationError
@@ -68,12 +69,14 @@ class TopologyDriver:
         """The plain form of each key that `send` has serialized differently."""
         counts = dict(partitions or {})
         with ExitStack() as cleanup:
-            self._cluster = cleanup.enter_context(open_cluster(":memory:", sync="off"))
+            self._cluster = cleanup.enter_context(
+                open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX)
+            )
             for topic in self._formats:
                 self._cluster.create_topic(
                     topic, partitions=counts.get(topic, 1), config={"retention.ms": -1}
                 )
-            self._producer = self._cluster.producer()
+            self._producer = self._cluster.producer(**any_size(self._cluster))
             cleanup.callback(setattr, app.program, "options", app.program.options)
             if commit_records is not None:
                 app.program.options = replace(app.program.options, commit_records=commit_records)

@@ -61,8 +61,6 @@ class DerivedTopics:
     def __init__(self, cluster: Cluster, inputs: Iterable[str] = ()) -> None:
         self._cluster = cluster
         self._inputs = list(dict.fromkeys(inputs))
-        self.message_bytes_max = MESSAGE_BYTES_DEFAULT
-        """The highest `max.message.bytes` among the topics that were passed to `check`."""
 
     @property
     def unreadable_inputs(self) -> list[str]:
@@ -116,9 +114,9 @@ class DerivedTopics:
                 self._input_replicas,
             )
         effective = readable_config(self._cluster, name)
-        self.message_bytes_max = max(
-            self.message_bytes_max, self._message_bytes, int(effective.get(MESSAGE_BYTES, 0))
-        )
+        # A limit above Kafka's default was inherited from the inputs, and theirs may have been raised since.
+        if int(effective.get(MESSAGE_BYTES, 0)) > MESSAGE_BYTES_DEFAULT and self.raise_size_limit(name):
+            effective = readable_config(self._cluster, name)
         wrong = self._corrections(effective, config, replicas)
         if not wrong:
             return
@@ -139,6 +137,23 @@ class DerivedTopics:
                 _listed({option: effective[option] for option in wrong}),
                 _listed(wrong),
             )
+
+    def raise_size_limit(self, name: str) -> bool:
+        """Give an internal topic the highest size limit among the inputs. Return whether that has raised it."""
+        limit = self._of_inputs(MESSAGE_BYTES)
+        if limit <= int(readable_config(self._cluster, name).get(MESSAGE_BYTES, limit)):
+            return False
+        try:
+            self._cluster.topic(name).alter_config({MESSAGE_BYTES: limit})
+        except (AuthorizationError, PolicyViolationError, ConfigError) as error:
+            Logger(LOGGER).log(INFO, "the size limit of topic %r could not be raised: %s", name, error)
+            return False
+        Logger(LOGGER).log(INFO, "set %s=%d on topic %r", MESSAGE_BYTES, limit, name)
+        return True
+
+    def for_letters(self, config: Mapping[str, str]) -> dict[str, str]:
+        """Add a size limit to a dead-letter topic's options that fits any input record with its error headers."""
+        return {**config, MESSAGE_BYTES: str(min(self._message_bytes + MESSAGE_BYTES_DEFAULT, 2**31 - 1))}
 
     def _corrections(
         self, effective: Mapping[str, str], config: Mapping[str, str], replicas: int

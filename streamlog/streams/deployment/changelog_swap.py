@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.client.cluster.record_sizes import any_size
 from streamlog.record import Record, TopicPartition
 from streamlog.streams.deployment.lifecycle import commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, SWAP, Swap, write_recorded
@@ -18,7 +19,6 @@ from streamlog.streams.tasks.store_signatures import UNFINISHED
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-RECORD_BYTES_MAX: Final = 32 * 1024 * 1024
 COPY_RECORDS: Final = 10_000
 
 
@@ -57,7 +57,7 @@ def _copy(cluster: Cluster, source: str, target: str) -> None:
         cluster.consumer(
             isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
         ) as reader,
-        cluster.producer(max_request_size=RECORD_BYTES_MAX) as producer,
+        cluster.producer(**any_size(cluster)) as producer,
     ):
         reader.assign([partition.topic_partition for partition in topic])
         while not reader.at_end:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.letters import STREAMS_PREFIX, LetterTopic, fitted
+from streamlog.client.cluster.letters import STREAMS_PREFIX, LetterTopic
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.groups.resent_copies import original_of
 from streamlog.client.groups.worker import describe_record
@@ -65,10 +65,6 @@ class Faults:
     def start_batch(self) -> None:
         """Discard the dead letters and late records of the previous batch, which was committed or abandoned."""
         self.letters, self._dropped_late = [], {}
-
-    def letters_within(self, bytes_max: int) -> list[Record]:
-        """Return the batch's dead letters, without the details that would exceed a producer's size limit."""
-        return [fitted(letter, bytes_max) for letter in self.letters]
 
     def finish_batch(self) -> None:
         """Note that the current batch has been committed."""

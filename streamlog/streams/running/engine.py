@@ -18,8 +18,10 @@ from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import backend_of, processing_producer, runtime_of
+from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import (
+    RecordTooLargeError,
     SerializationError,
     SqlError,
     StreamlogError,
@@ -38,7 +40,7 @@ from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
 from streamlog.streams.running.retries import Retries
 from streamlog.streams.running.scheduler import Scheduler
-from streamlog.streams.running.topics import make_computed_outputs, make_topics
+from streamlog.streams.running.topics import make_computed_outputs, make_topics, widen_repartition
 from streamlog.streams.steps.joins.global_table import GlobalTables
 from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk import Disks
@@ -80,11 +82,11 @@ class Recovery(Enum):
     RESTORE = auto()
     """A batch is incomplete. If it fails, the engine must restart from the last commit."""
     REPLAN = auto()
-    """An input has changed, so the engine must also plan the topology again."""
+    """A topic has changed, so the engine must also plan the topology again."""
 
 
-class _InputChanged(Exception):
-    """An input topic has gained partitions or was recreated, so the topology must be planned again."""
+class _TopicsChanged(Exception):
+    """A topic has gained partitions, was recreated or has a new limit, so the topology must be planned again."""
 
 
 class Engine:
@@ -162,7 +164,7 @@ class Engine:
         self._timing = timing = Timing(program.topology.nodes, plans, program.hooks.links())
         for warning in timing.warnings():
             Logger("streamlog.streams").log(WARNING, "application %r %s", program.name, warning)
-        self._record_bytes_max = make_topics(program, cluster, plans)
+        make_topics(program, cluster, plans)
         self._known_topics = {*program.outputs, *timing.moves}
         self._trimming = TopicPurger(cluster, timing.moves)
         if self._deployment is not None:
@@ -186,9 +188,9 @@ class Engine:
         )
         self._consumer = self._reader.consumer
         self._scheduler = Scheduler(self._timing, self._reader, self._partitions_of, program, cluster)
-        options: dict[str, Any] = {"linger_ms": LINGER_MS, "max_request_size": self._record_bytes_max}
+        options = {"linger_ms": LINGER_MS, **any_size(cluster)}
         if not backend_of(cluster).own_name:
-            options["buffer_memory"] = max(BUFFER_BYTES, self._record_bytes_max)
+            options["buffer_memory"] = BUFFER_BYTES
         if program.options.exactly_once:
             options |= {
                 "transactional_id": f"{program.name}-0",
@@ -355,7 +357,7 @@ class Engine:
         with self._runner.active():
             try:
                 return self._step(timeout)
-            except _InputChanged:
+            except _TopicsChanged:
                 self._recovery = Recovery.REPLAN
                 return 1
 
@@ -465,7 +467,7 @@ class Engine:
         """
         self.program.hooks.on_assigned()
         if self._deployment is not None and not self._deployment.on_assigned():
-            raise _InputChanged
+            raise _TopicsChanged
         self._has_been_assigned = True
         readers, disks = self._timing.readers, self.program.run.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
@@ -534,20 +536,29 @@ class Engine:
             for tp, buffer in reader.buffers.items()
             if buffer.has_records or timing.readers[tp.topic] in timing.tracked
         }
-        producer = self._producer
-        if self.program.options.exactly_once:
-            with producer.transaction() as transaction:
-                self._send(producer)
-                transaction.commit_offsets(self._consumer, self._with_progress(offsets))
-        else:
-            self._send(producer)
-            producer.flush()
-            self._consumer.commit(self._with_progress(offsets))
+        try:
+            with explaining_sizes(self.cluster):
+                self._write_batch(self._with_progress(offsets))
+        except RecordTooLargeError as error:
+            if widen_repartition(self.program, self.cluster, str(error.facts.get("topic"))):
+                raise _TopicsChanged from None
+            raise
         for fold in self._folds():
             fold.commit(offsets)
         self._committed |= offsets
         if self._deployment is not None:
             self._deployment.on_commit()
+
+    def _write_batch(self, offsets: dict[TopicPartition, Any]) -> None:
+        producer = self._producer
+        if self.program.options.exactly_once:
+            with producer.transaction() as transaction:
+                self._send(producer)
+                transaction.commit_offsets(self._consumer, offsets)
+        else:
+            self._send(producer)
+            producer.flush()
+            self._consumer.commit(offsets)
 
     def _with_progress(self, offsets: dict[TopicPartition, int]) -> dict[TopicPartition, Any]:
         """Add the progress in event time to the offsets of the partitions that are tracked."""
@@ -571,7 +582,7 @@ class Engine:
                 if fold.spec.source_topic is None:
                     for send in written(fold.changes(self.cluster), fold.place.topic, task.partition):
                         fold.wrote(_write(producer, send))
-        for letter in self.faults.letters_within(producer.config.max_request_size):
+        for letter in self.faults.letters:
             producer.send(
                 letter.topic, letter.value, key=letter.key, headers=letter.headers, timestamp=letter.timestamp
             )

@@ -32,8 +32,6 @@ REPARTITION: Final = {**OUTPUT, "retention.bytes": "-1"}
 CHANGELOG: Final = {**EVENT_TIME, **COMPACTED, "retention.ms": "-1"}
 WINDOWED_CHANGELOG: Final = {**REPARTITION, "cleanup.policy": "compact,delete"}
 """The "delete" policy allows the application to delete the records of expired windows."""
-RECORD_BYTES_MAX: Final = 32 * 1024 * 1024
-"""The size of a producer's buffer."""
 
 
 def input_topics(program: Program) -> list[str]:
@@ -87,11 +85,8 @@ def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
     return counts
 
 
-def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) -> int:
+def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) -> None:
     """Create the missing topics, and check the settings of the internal ones.
-
-    Returns:
-        The size of the largest record that the application may have to write, in bytes.
 
     Raises:
         TopologyChangedError: An internal topic has a different number of partitions than the plan requires.
@@ -124,10 +119,19 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         if topic in outputs and cluster.consumer_group(program.name).offsets():
             message = "application %r creates its missing output %r, which lacks the results of earlier runs"
             Logger("streamlog.streams").log(WARNING, message, program.name, topic)
-        topics.create(topic, count, config)
+        topics.create(
+            topic, count, topics.for_letters(config) if topic == program.options.dead_letters else config
+        )
     for topic, (_, config) in internal.items():
         topics.check(topic, config)
-    return min(topics.message_bytes_max, RECORD_BYTES_MAX)
+
+
+def widen_repartition(program: Program, cluster: Cluster, topic: str) -> bool:
+    """Let a repartition topic take what any input or output may hold. Return whether that has raised its limit."""
+    if topic not in [repartition_topic(program.name, name) for name in program.topology.move_names]:
+        return False
+    outputs = (program.outputs.keys() - {program.options.dead_letters}).intersection(cluster.topics)
+    return DerivedTopics(cluster, [*input_topics(program), *outputs]).raise_size_limit(topic)
 
 
 def make_computed_outputs(

@@ -24,6 +24,7 @@ import msgspec
 
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.record_sizes import size_limit
 from streamlog.errors import (
     ClusterLockedError,
     ConfigError,
@@ -158,7 +159,7 @@ class LoggedStore:
 
 
 def _message_bytes_max(cluster: Cluster, topic: str) -> int:
-    return int(readable_config(cluster, topic).get("max.message.bytes", 1 << 20))
+    return size_limit(cluster, topic) or 1 << 20
 
 
 class Checkpoints:

@@ -24,7 +24,7 @@ from streamlog.streams.tasks.store import ChangelogRecords, times_of
 
 PREFIX: Final = b"\xffstreamlog-fragment\0"
 FRAGMENT_BYTES_MAX: Final = 512 * 1024
-"""Half of the producer's default `max_request_size`."""
+"""Half of a topic's default `max.message.bytes`."""
 FRAGMENT_BYTES_MIN: Final = 512
 _HEADER: Final = Struct(">III")
 _KEY_START: Final = len(PREFIX) + _HEADER.size

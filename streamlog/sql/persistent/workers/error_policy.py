@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from streamlog.client.cancellation import check_cancelled
 from streamlog.client.cluster.derived_topics import DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.client.groups.worker import describe_record
 from streamlog.core.cluster.topic_changes import validate_topic_name
@@ -137,7 +138,6 @@ class QueryFaults(Faults):
 
     Attributes:
         nulls: The values of the current batch that became NULL. Pass this to `conversions.collecting`.
-        bytes_max: The size limit of each topic whose records are checked before they are written.
     """
 
     _late_remedy = "Increase the GRACE PERIOD to include late records"
@@ -148,6 +148,7 @@ class QueryFaults(Faults):
         entry: CatalogueEntry | None,
         inputs: Sequence[str],
         on_commit: Callable[[QueryStatus], None],
+        size_limit: Callable[[str], int] = lambda topic: RECORD_BYTES_MAX,
     ) -> None:
         """Create the policy.
 
@@ -157,6 +158,7 @@ class QueryFaults(Faults):
                 letters.
             inputs: The topics that the query reads.
             on_commit: Receives the counts of each committed batch that had problems.
+            size_limit: Returns the current size limit of a topic that the query writes to.
         """
         name, topic = ("", None) if entry is None else (entry.name, dead_letters_of(entry))
         super().__init__(cluster, name, "skip", topic)
@@ -170,7 +172,9 @@ class QueryFaults(Faults):
         self._skipped: Problems = {}
         self._has_letter_topic = False
         self.nulls: Problems = {}
-        self.bytes_max: dict[str, int] = {}
+        self._size_limit = size_limit
+        self._bytes_max: dict[str, int] = {}
+        """The last known limit of each topic whose records are checked before they are written."""
 
     def start_batch(self) -> None:
         super().start_batch()
@@ -182,14 +186,21 @@ class QueryFaults(Faults):
         if self._skipped or self.nulls:
             self._on_commit(QueryStatus(skipped=self._skipped, nulls=dict(self.nulls)))
 
+    def watch_size(self, topic: str) -> bool:
+        """Check a topic's records against its current limit from now on. Return False if that is so already."""
+        known, self._bytes_max[topic] = self._bytes_max.get(topic), self._size_limit(topic)
+        return known != self._bytes_max[topic]
+
     def check_output(self, sends: Sequence[OutputRecords]) -> None:
-        for send in sends if self.bytes_max else ():
-            limit = self.bytes_max.get(send.topic)
+        for send in sends if self._bytes_max else ():
+            limit = self._bytes_max.get(send.topic)
             if limit is None or _longest(send.keys) + _longest(send.values) + RECORD_OVERHEAD_BYTES <= limit:
                 continue
             pairs = zip(send.keys, send.values, strict=True)
             size = max((len(key or b"") + len(value or b"") for key, value in pairs), default=0)
             if size + RECORD_OVERHEAD_BYTES > limit:
+                self.watch_size(send.topic)  # the limit may have been raised
+            if size + RECORD_OVERHEAD_BYTES > self._bytes_max[send.topic]:
                 raise SerializationError(
                     f"the result has {plural(size, 'byte')}, which exceeds max.message.bytes of {send.topic}"
                 )
@@ -220,7 +231,8 @@ class QueryFaults(Faults):
         if self._entry is not None:
             if topic is not None and not self._has_letter_topic:
                 if topic not in self._cluster.topics:
-                    DerivedTopics(self._cluster, self._inputs).create(topic, 1, OUTPUT)
+                    topics = DerivedTopics(self._cluster, self._inputs)
+                    topics.create(topic, 1, topics.for_letters(OUTPUT))
                 self._has_letter_topic = True
             self.log.error(
                 "skipped records",

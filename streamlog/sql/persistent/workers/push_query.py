@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
+from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.cluster.staleness import CHECK_SECONDS, AddedPartitions, reject_recreated_topics
 from streamlog.client.rows import ResultWarning, Row, Rows
 from streamlog.columns import FIELDS
@@ -260,7 +261,7 @@ def _computed(
     names = [part.name.lower() for part in parts_of(persistent.query) if isinstance(part, syntax.Name)]
     uses_offsets = "rowoffset" in names
     with (
-        open_cluster(":memory:", sync="off") as memory,
+        open_cluster(":memory:", sync="off", message_max_bytes=RECORD_BYTES_MAX) as memory,
         following.consumer(isolation_level="read_committed") as reader,
     ):
         copying = TopicCopier(context.cluster, memory, reader, persistent.topics)
@@ -325,7 +326,7 @@ class TopicCopier:
         ]
         for topic in topics:
             target.create_topic(topic, partitions=len(source.topic(topic)), config=OUTPUT)
-        self._producer = target.producer()
+        self._producer = target.producer(**any_size(target))
         self._offsets: dict[tuple[str, int], list[Sequence[int]]] = {}
         """The original offsets of the copies that have not been deleted."""
 

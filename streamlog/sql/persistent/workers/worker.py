@@ -14,8 +14,9 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import Cancellation, Cancelled, check_cancelled
-from streamlog.client.cluster.derived_topics import MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT, readable_config
+from streamlog.client.cluster.derived_topics import MESSAGE_BYTES_DEFAULT
 from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, size_limit
 from streamlog.errors import AuthorizationError, RecordTooLargeError, StreamlogError
 from streamlog.runtime import ERROR, Logger, new_lock
 from streamlog.sql.conversions import collecting
@@ -26,6 +27,7 @@ from streamlog.streams.hooks import Hooks
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.main_loop import opened, release_results, step
 from streamlog.streams.running.run_state import give_back
+from streamlog.streams.running.topics import widen_repartition
 
 if TYPE_CHECKING:
     from streamlog.runtime import Task, Waiter
@@ -88,7 +90,7 @@ class QueryWorker(Hooks):
         self._published_ms = self._runtime.clock.monotonic_ms()
         self._publishing = new_lock()
         inputs = sorted(app.program.topology.inputs)
-        self.faults: QueryFaults = QueryFaults(app.cluster, entry, inputs, self._count)
+        self.faults: QueryFaults = QueryFaults(app.cluster, entry, inputs, self._count, self._size_limit)
 
     @property
     def is_running(self) -> bool:
@@ -213,16 +215,16 @@ class QueryWorker(Hooks):
         """Process one batch. If a result is too large, start checking sizes to find the record behind it."""
         try:
             return step(engine, timeout)
-        except RecordTooLargeError:
-            if self.faults.bytes_max:
+        except RecordTooLargeError as error:
+            program, topic = self.app.program, str(error.facts.get("topic"))
+            repartitioned = [repartition_topic(self.name, name) for name in program.topology.move_names]
+            if topic not in {*program.outputs, *repartitioned} or not self.faults.watch_size(topic):
                 raise
-        program = self.app.program
-        repartitioned = [repartition_topic(self.name, name) for name in program.topology.move_names]
-        self.faults.bytes_max = {
-            topic: int(readable_config(self._cluster, topic).get(MESSAGE_BYTES, MESSAGE_BYTES_DEFAULT))
-            for topic in {*program.outputs, *repartitioned}.intersection(self._cluster.topics)
-        }
         return 1
+
+    def _size_limit(self, topic: str) -> int:
+        widen_repartition(self.app.program, self._cluster, topic)
+        return min(size_limit(self._cluster, topic) or MESSAGE_BYTES_DEFAULT, RECORD_BYTES_MAX)
 
     def _check_revision(self) -> None:
         if self._catalogue.revision(self.name) != self.revision:
