@@ -160,7 +160,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
 
     def __init__(self, workers: Workers, blocking: BlockingCluster) -> None:
         self._workers = workers
-        self._blocking = blocking
+        super().__init__(blocking)
         # Weak references, because the blocking cluster closes clients that the application no longer uses.
         self._producers: WeakKeyDictionary[Producer, None] = WeakKeyDictionary()
         self._consumers: WeakKeyDictionary[Consumer | ShareConsumer, None] = WeakKeyDictionary()

@@ -24,7 +24,8 @@ ComponentT = TypeVar("ComponentT")
 class AsyncCluster:
     """The base class of `streamlog.aio.Cluster`, for the packages that cannot import it."""
 
-    _blocking: Cluster
+    def __init__(self, blocking: Cluster) -> None:
+        self._blocking = blocking
 
 
 def blocking_of(cluster: AsyncCluster) -> Cluster:
