@@ -244,8 +244,8 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             replication_factor: The number of replicas. Defaults to the cluster's
                 `default_replication_factor`.
             config: Topic options by their Kafka names, such as `{"retention.ms": 3_600_000}`.
-            exist_ok: Whether to accept an existing topic that has the same partition count, replication
-                factor and given options.
+            exist_ok: Whether to accept an existing topic that has, or was created with, the given partition
+                count, replication factor and options.
             **options: Topic options as keywords, such as `retention_ms=3_600_000`. They override `config`.
 
         Returns:
