@@ -21,6 +21,7 @@ CREATE TABLE products (id STRING PRIMARY KEY, title STRING);
 CREATE TABLE accounts (id STRING PRIMARY KEY, city STRING, balance DECIMAL(10, 2), score DOUBLE);
 CREATE TABLE limits (id STRING PRIMARY KEY, credit DECIMAL(10, 2));
 CREATE TABLE cities (name STRING PRIMARY KEY, country STRING);
+CREATE TABLE sensors (id STRING PRIMARY KEY, room STRING, reading DOUBLE);
 """
 SIMPLE = {
     "STREAM titled": "SELECT o.id, p.title FROM orders o JOIN products p ON o.product = p.id",
@@ -48,6 +49,7 @@ NESTED = {
     "TABLE offers": "SELECT DISTINCT product, price FROM orders",
     "TABLE running": """SELECT id, SUM(score) OVER (PARTITION BY city ORDER BY id ROWS 1 PRECEDING) AS score
         FROM accounts""",
+    "TABLE alarms": "SELECT room, COUNT(*) AS n FROM sensors WHERE reading > 1 GROUP BY room",
 }
 """Queries that the first release cannot run."""
 ORDERS_PER_ROUND = 7
@@ -134,6 +136,9 @@ def send_round(cluster: Cluster, round_number: int) -> None:
             send("limits", key, {"credit": credit})
         for city, country in countries(round_number).items():
             send("cities", city, {"country": country})
+        # JSON has no infinity, so this row is stored with the name of its class.
+        send("sensors", f"s{round_number}", {"room": "hall", "reading": "Infinity"})
+        send("sensors", f"s{round_number - 1}", {"room": "hall", "reading": 0.5})
 
 
 def _as_json(value: Decimal | date) -> float | str:
@@ -145,7 +150,7 @@ def start_queries(has_nested_queries: bool) -> None:
     with open_after(0) as cluster:
         for topic in ("orders", "payments"):
             cluster.create_topic(topic, partitions=2)
-        for topic in ("products", "accounts", "limits", "cities"):
+        for topic in ("products", "accounts", "limits", "cities", "sensors"):
             cluster.create_topic(topic, partitions=2, cleanup_policy="compact")
         cluster.sql(SOURCES)
         with cluster.producer() as producer:

@@ -31,6 +31,7 @@ def expected_results(rounds: int) -> Results:
         **results_of_accounts(accounts),
         "available": [(one.id, one.balance + limits[one.id]) for one in accounts if one.id in limits],
         "located": [(one.id, countries[one.city]) for one in accounts],
+        "alarms": [("hall", 1)],
     }
 
 

@@ -41,20 +41,21 @@ def name_of(cls: type) -> str:
     return f"{cls.__module__}:{cls.__qualname__}"
 
 
-def find_class(name: str) -> type:
+def find_class(name: str, declared: type | None = None) -> type:
     """Return the class that is stored under a name. Raise LookupError if there is none, or several.
 
     A class that is local to a function, or that has moved to another module, is found by its qualified name.
-    If the function has run several times, the latest class is used.
+    If the function has run several times, the latest class is used. If several modules have a class of that
+    name and none is the stored module, `declared` is chosen if it is one of them.
     """
     module, _, qualified_name = name.partition(":")
-    found: Any = reduce(
+    exact: Any = reduce(
         lambda owner, part: getattr(owner, "__dict__", {}).get(part),
         qualified_name.split("."),
         sys.modules.get(module),
     )
-    if isinstance(found, type) and is_supported(found):
-        return found
+    if isinstance(exact, type) and is_supported(exact):
+        return exact
     by_module = {
         cls.__module__: cls
         for cls in _all_classes()
@@ -62,6 +63,8 @@ def find_class(name: str) -> type:
     }
     if module in by_module:
         return by_module[module]
+    if declared is not None and declared.__qualname__ == qualified_name:
+        return declared
     if len(by_module) == 1:
         return by_module.popitem()[1]
     raise LookupError(

@@ -114,7 +114,8 @@ class Tagger:
     def __init__(self, declared: object = None) -> None:
         """Create a tagger that prefers the class `declared` to others with the same name."""
         is_class = isinstance(declared, type) and not hasattr(declared, "__origin__")
-        self._classes: dict[str, Any] = {name_of(declared): declared} if is_class else {}  # type: ignore[arg-type]
+        self._declared: Any = declared if is_class else None
+        self._classes: dict[str, Any] = {name_of(self._declared): declared} if is_class else {}
 
     def tagged(self, value: Value) -> Any:
         """Return the tagged form of a value. Raise TypeError if the value is not supported."""
@@ -189,7 +190,7 @@ class Tagger:
         if tag not in ("class", "model"):
             raise ValueError(f"unknown type tag {tag!r:.80}")
         if first not in self._classes:
-            self._classes[first] = find_class(first)
+            self._classes[first] = find_class(first, self._declared)
         cls = self._classes[first]
         return rebuild(cls, *values) if tag == "class" else cls.model_validate_json(*values)
 
