@@ -15,7 +15,7 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.errors import ConfigError
-from streamlog.format.batch_columnar import HAS_VALUE
+from streamlog.format.batch_columnar import COPY_HEADERS, HAS_VALUE
 from streamlog.record import Headers, Record
 
 T = TypeVar("T")
@@ -86,7 +86,7 @@ class Columns(msgspec.Struct, frozen=True):
 @lru_cache(64)
 def _checked(fields: tuple[Any, ...]) -> Fields:
     for field in fields:
-        if field not in _ALLOWED:
+        if field not in _ALLOWED and field != COPY_HEADERS:
             raise _invalid_fields(fields)
     return frozenset(fields)
 
@@ -126,12 +126,12 @@ def columns_of(records: Sequence[Record], fields: Fields) -> Columns:
         [record.timestamp for record in records] if "timestamp" in fields else None,
         [record.key for record in records] if "key" in fields else None,
         [record.value for record in records] if wants_values(fields) else None,
-        [record.headers for record in records] if "headers" in fields else None,
+        [record.headers for record in records] if "headers" in fields or COPY_HEADERS in fields else None,
     )
 
 
 def joined(parts: Sequence[Columns]) -> Columns:
-    """Concatenate consecutive parts of one partition that have the same columns.
+    """Concatenate consecutive parts of one partition that were read with the same fields.
 
     This function takes ownership of the parts' lists, so the caller must not use the parts afterwards.
     """
@@ -140,8 +140,8 @@ def joined(parts: Sequence[Columns]) -> Columns:
         return first
     offsets = _concat_offsets([part.offsets for part in parts])
     headers = None
-    if first.headers is not None:
-        columns = [part.headers or [] for part in parts]
+    if any(part.headers is not None for part in parts):  # With COPY_HEADERS, only some parts have them.
+        columns = [part.headers or [()] * len(part) for part in parts]
         headers = _joined_lists([column if type(column) is list else list(column) for column in columns])
     return Columns(
         first.topic,

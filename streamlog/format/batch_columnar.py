@@ -81,8 +81,13 @@ DECODE_ERRORS = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)
 encode_columns = msgspec.msgpack.Encoder().encode  # takes a Body
 decode_columns: Callable[[bytes | memoryview], Body] = msgspec.msgpack.Decoder(Body).decode
 _decode_bytes: Callable[[bytes], BytesColumn] = msgspec.msgpack.Decoder(BytesColumn).decode
+_decode_headers: Callable[[msgspec.Raw], HeadersColumn] = msgspec.msgpack.Decoder(HeadersColumn).decode
 HAS_KEY, HAS_VALUE = "has_key", "has_value"
 """Fields that can be requested instead of "key" and "value", to test only for presence."""
+COPY_HEADERS = "copy_headers"
+"""An internal field that requests the headers only of batches that may have resent dead letters."""
+COPY_PREFIX = "__streamlog.resent."
+"""The prefix of the headers that mark a resent dead letter."""
 PRESENT = b"1"
 """The placeholder for a non-null key or value. A decoder may return the real bytes instead."""
 _NIL = b"\xc0"
@@ -134,16 +139,22 @@ def decode_body(
 
 
 def _decode_some(data: bytes | memoryview, fields: frozenset[str]) -> Body:
-    found: Any = _decoder_of(fields)(data)
-    if msgspec.Raw not in map(type, found):
-        return found  # type: ignore[no-any-return]
+    decoded: Any = _decoder_of(fields)(data)
+    if msgspec.Raw not in map(type, decoded):
+        return decoded  # type: ignore[no-any-return]
     some: Any = [
         nothing if type(column) is msgspec.Raw else column
-        for column, nothing in zip(found, _SKIPPED_COLUMNS, strict=True)
+        for column, nothing in zip(decoded, _SKIPPED_COLUMNS, strict=True)
     ]
     for number, field in ((1, HAS_KEY), (2, HAS_VALUE)):
-        if field in fields and type(found[number]) is msgspec.Raw:
-            some[number] = _presence(bytes(found[number]))
+        if field in fields and type(decoded[number]) is msgspec.Raw:
+            some[number] = _presence(bytes(decoded[number]))
+    if (
+        COPY_HEADERS in fields
+        and type(decoded[3]) is msgspec.Raw
+        and COPY_PREFIX.encode() in bytes(decoded[3])
+    ):
+        some[3] = _decode_headers(decoded[3])
     return tuple(some)
 
 

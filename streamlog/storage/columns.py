@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from streamlog.columns import Columns, columns_of, joined, wants_values
 from streamlog.errors import CorruptRecordError
 from streamlog.format.batch import parse_batch, single_columns_of, single_record_of
+from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.storage.keys import BATCH_START
 from streamlog.storage.records import SINGLE_BYTES_MAX, Reading
 
@@ -88,7 +89,7 @@ class _ColumnReading(Reading):
             timestamps if "timestamp" in fields else None,
             keys if "key" in fields else None,
             values if wants_values(fields) else None,
-            headers if "headers" in fields else None,
+            headers if "headers" in fields or (COPY_HEADERS in fields and any(headers)) else None,
         )
         if first < self.start_offset:
             columns = columns.between(bisect_left(offsets, self.start_offset), len(offsets))
@@ -97,19 +98,20 @@ class _ColumnReading(Reading):
         return is_small and len(columns) == 1
 
     def add_run(self, values: list[memoryview], sizes: list[int]) -> bool:
-        found = single_columns_of(values, sizes, self.next_offset, self.check_crcs, BATCH_START)
-        if found is None:
+        run = single_columns_of(values, sizes, self.next_offset, self.check_crcs, BATCH_START)
+        if run is None:
             return False
         fields, count = self.fields, len(values)
+        wants_headers = "headers" in fields or (COPY_HEADERS in fields and run.headers)
         self.parts.append(
             Columns(
                 self.topic,
                 self.partition,
                 range(self.next_offset, self.next_offset + count),
-                list(found.timestamps) if "timestamp" in fields else None,
-                list(found.keys or [None] * count) if "key" in fields else None,
-                list(found.values or [None] * count) if wants_values(fields) else None,
-                list(found.headers or [()] * count) if "headers" in fields else None,
+                list(run.timestamps) if "timestamp" in fields else None,
+                list(run.keys or [None] * count) if "key" in fields else None,
+                list(run.values or [None] * count) if wants_values(fields) else None,
+                list(run.headers or [()] * count) if wants_headers else None,
             )
         )
         return True

@@ -28,6 +28,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, partitions_of, reading, topic_of, writing
+from streamlog.cli.records.duplicates import PrintedDuplicates
 from streamlog.cli.records.formats import CONSUME_FORMATS, make_format, record_format
 from streamlog.cli.records.offsets import END_HELP, HELP, Start, note_local_times, parse_end, parse_start
 from streamlog.cli.records.outputs import Output, OutputDirectory, StdoutOutput
@@ -170,7 +171,10 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             if not terminal.is_terminal
             else _no_bar() as progress,
         ):
-            consumption = Consumption(consumer, topics, output, arguments, ends, interrupts, terminal)
+            duplicates = PrintedDuplicates(cluster, arguments.group, arguments.follow)
+            consumption = Consumption(
+                consumer, topics, output, duplicates, arguments, ends, interrupts, terminal
+            )
             if not arguments.no_decode and arguments.format != "raw":
                 consumption.decode = partial(_decoded, cluster)
             if arguments.follow and not (arguments.group or arguments.partition):
@@ -397,6 +401,7 @@ class Consumption:
         consumer: Any,
         topics: FollowedTopics,
         output: Output,
+        duplicates: PrintedDuplicates,
         arguments: argparse.Namespace,
         ends: dict[TopicPartition, int],
         interrupts: Interrupts,
@@ -407,6 +412,7 @@ class Consumption:
         self._topics = topics
         self._ends = ends
         self._output = output
+        self._duplicates = duplicates
         self._grouped = bool(arguments.group)
         if self._grouped:  # commit first, so that the next member does not repeat records
             consumer.subscribe(arguments.topics, on_revoked=lambda partitions: self._commit())
@@ -428,6 +434,7 @@ class Consumption:
             self._loop(advance)
         finally:
             self._commit()
+            self._duplicates.warn()
 
     def _loop(self, advance: Any) -> None:
         consumer, clock = self._consumer, self._clock
@@ -454,6 +461,7 @@ class Consumption:
                 self.records += len(records)
                 advance(len(records))
             self._note_written()
+            self._duplicates.count(records)
             if is_idle and self._timeout_ms is not None and now_ms - last_record_ms >= self._timeout_ms:
                 return
             if self._grouped and now_ms - self._committed_ms >= COMMIT_INTERVAL_MS:

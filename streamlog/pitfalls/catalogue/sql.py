@@ -1,7 +1,44 @@
-"""The declarations of the named warnings about SQL."""
+"""The declarations of the named warnings about SQL, and about exporting a topic."""
 
 from __future__ import annotations
 
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
-PITFALLS: tuple[Pitfall, ...] = ()
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "resent-duplicates",
+        "`streamlog consume` prints a resent dead letter in addition to its original, as a poll loop receives both.",
+        "To export each record once, use `streamlog sql 'SELECT value FROM topic'`, which omits the copies.",
+    ),
+    Pitfall(
+        "untyped-join-key",
+        "A join looks up numbers or bytes in a table whose key has the type ANY, and matches only keys that are "
+        "spelled alike.",
+        "Declare the type of the table's key.",
+        unit="join",
+    ),
+    Pitfall(
+        "only-key-columns",
+        "A stream or table declares only its key, and its topic has no JSON objects to infer other columns from.",
+        "List the other columns, as in (id STRING KEY, n INT).",
+        unit="declaration",
+    ),
+    Pitfall(
+        "replaced-table-keeps-rows",
+        "After CREATE OR REPLACE, a table's topic has the rows of the earlier query until their keys are updated.",
+        "Drop and recreate the table to compute all rows again.",
+        unit="replacement",
+    ),
+    Pitfall(
+        "query-resumes-group",
+        "A new query has the name of an existing consumer group, and skips the records that the group has read.",
+        "To process all records, drop the query, delete the group and create the query again.",
+        unit="statement",
+    ),
+    Pitfall(
+        "table-topic-has-rows",
+        "A new table's query writes to a topic that already has rows, which the query did not compute.",
+        "To start with an empty topic, DROP the table with DELETE TOPIC and create it again.",
+        unit="statement",
+    ),
+)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cancellation import check_cancelled
 from streamlog.columns import Columns
+from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
 from streamlog.sql.columns.ranges import END, EVERYTHING, Ranges, intersection, union
 from streamlog.sql.columns.topic_source import TopicSource
@@ -119,7 +120,8 @@ class Scan:
         with topic.consumer() as consumer:
             consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
             wanted = self._offsets(consumer, partitions)
-            for part in read_ranges(consumer, wanted, fields | {"timestamp"} if checks_times else fields):
+            fields = fields | {"timestamp"} if checks_times else fields
+            for part in topic.without_copies(read_ranges(consumer, wanted, {*fields, COPY_HEADERS}), fields):
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])
                 if len(part):

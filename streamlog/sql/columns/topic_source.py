@@ -27,10 +27,12 @@ import msgspec
 from msgspec.structs import replace
 
 from streamlog.client.cancellation import check_cancelled
+from streamlog.client.cluster.duplicates import duplicates_among
 from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.staleness import AddedPartitions
 from streamlog.columns import Columns
+from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
 from streamlog.sql.conversions import report_nulls
@@ -142,6 +144,8 @@ class TopicSource:
         """Whether the column types were declared rather than inferred."""
         self.is_sample = False
         """Whether the columns were inferred from only some of the records."""
+        self.keeps_copies = False
+        """Whether resent dead letters are rows in addition to their originals."""
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
         self._inference = Inference(remembered, semantics)
@@ -412,10 +416,23 @@ class TopicSource:
             )
             while not consumer.at_end:
                 check_cancelled()
-                parts = consumer.poll_columns(max_records=count, fields=fields)
-                yield from parts
+                parts = consumer.poll_columns(max_records=count, fields={*fields, COPY_HEADERS})
+                yield from self.without_copies(parts, fields)
                 if added is not None:
                     added.assign(bool(parts))
+
+    def without_copies(self, parts: Iterable[Columns], fields: set[str]) -> Iterator[Columns]:
+        """Omit the duplicates among records that were read with `fields` and COPY_HEADERS."""
+        for part in parts:
+            if part.headers is not None and not self.keeps_copies and any(part.headers):
+                tp, records = (
+                    TopicPartition(self.name, part.partition),
+                    zip(part.offsets, part.headers, strict=True),
+                )
+                if duplicates := duplicates_among(tp, records, self._make_consumer):
+                    part = selected_records(part, [offset not in duplicates for offset in part.offsets])
+            if len(part):
+                yield part if part.headers is None or "headers" in fields else replace(part, headers=None)
 
     # -- event time --------------------------------------------------------------------------------------
 

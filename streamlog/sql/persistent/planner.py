@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.errors import SqlError, UnknownTopicOrPartitionError
 from streamlog.errors.wording import closest
+from streamlog.format.batch_columnar import COPY_PREFIX
 from streamlog.sql import syntax
 from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
@@ -104,19 +105,23 @@ class Planner:
     def _resolve(
         self, text: str, source: syntax.TableReference, before: CatalogueEntry | None = None
     ) -> tuple[Declaration | None, TopicSource]:
+        known, statements = None, text
         if source.is_topic:
             if source.name not in self._cluster.topics:
                 raise error_at(text, source.at, source.width, f"there is no topic {source.name!r}")
-            return None, self.topic(source.name)
-        entry = self._catalogue.find(source.name)
-        if entry is not None and entry.create is not None:
+            topic = self.topic(source.name)
+        elif (entry := self._catalogue.find(source.name)) is not None and entry.create is not None:
             entry.check_version()
-            known = entry.declared.bound(self._cluster)
-            return known, self.topic(known.topic, known, before)
-        name = spelled(source.name, self._cluster.topics)
-        if name is None:
+            known, statements = entry.declared.bound(self._cluster), text + entry.create
+            topic = self.topic(known.topic, known, before)
+        elif (name := spelled(source.name, self._cluster.topics)) is not None:
+            topic = self.topic(name, before=before)
+        else:
             raise self._unknown(text, source)
-        return None, self.topic(name, before=before)
+        topic.keeps_copies = (
+            COPY_PREFIX in statements
+        )  # A query that names their headers handles them itself.
+        return known, topic
 
     def _unknown(self, text: str, source: syntax.TableReference) -> SqlError:
         declared = [entry.name for entry in self._catalogue.entries().values() if entry.create]
