@@ -36,7 +36,7 @@ def test_lookup_in_a_table_with_an_untyped_key(cluster, caplog, type, values, ne
             cluster.sql(f"INSERT INTO {table} VALUES (CAST({value} AS {type}), {number})")
     cluster.sql(f"CREATE STREAM j AS {JOIN}{nesting}")
     assert sorted(rows(cluster, "SELECT n, m FROM j")) == [(0, 0), (1, 1)]
-    assert "declare the type of the key" in caplog.text
+    assert caplog.text.count("[untyped-join-key]") == 1 and "topic 'r': a join" in caplog.text
 
 
 def test_join_continues_after_first_keys_that_are_spelled_differently(cluster):
@@ -71,7 +71,7 @@ def test_json_columns_are_inferred_after_those_of_a_registered_key(cluster, capl
 def test_registered_key_without_json_objects_warns(cluster, caplog):
     send(cluster, "t", "str", "text", key="a", key_serializer=serde.avro('"string"'))
     cluster.sql("CREATE STREAM s WITH (kafka_topic='t', key_format='AVRO')")
-    assert "s has only the columns of its key" in caplog.text
+    assert "s has only the columns of its key" in caplog.text and "[only-key-columns]" in caplog.text
 
 
 def test_struct_fields_that_differ_only_in_case_keep_their_values(cluster):

@@ -15,30 +15,25 @@ PITFALLS: tuple[Pitfall, ...] = (
         "A join looks up numbers or bytes in a table whose key has the type ANY, and matches only keys that are "
         "spelled alike.",
         "Declare the type of the table's key.",
-        unit="join",
     ),
     Pitfall(
         "only-key-columns",
-        "A stream or table declares only its key, and its topic has no JSON objects to infer other columns from.",
-        "List the other columns, as in (id STRING KEY, n INT).",
-        unit="declaration",
+        "A stream or table gets only the columns of its registered key, because its topic has no JSON objects yet.",
+        "List the other columns, as in (n INT).",
     ),
     Pitfall(
         "replaced-table-keeps-rows",
         "After CREATE OR REPLACE, a table's topic has the rows of the earlier query until their keys are updated.",
         "Drop and recreate the table to compute all rows again.",
-        unit="replacement",
     ),
     Pitfall(
         "query-resumes-group",
         "A new query has the name of an existing consumer group, and skips the records that the group has read.",
-        "To process all records, drop the query, delete the group and create the query again.",
-        unit="statement",
+        "To process all records, DROP the result with DELETE TOPIC, which also resets the group, and create it again.",
     ),
     Pitfall(
         "table-topic-has-rows",
         "A new table's query writes to a topic that already has rows, which the query did not compute.",
         "To start with an empty topic, DROP the table with DELETE TOPIC and create it again.",
-        unit="statement",
     ),
 )

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.rows import Rows
 from streamlog.errors import SqlError, TopicAlreadyExistsError
-from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 _EARLIER_ROWS: Final = (
-    "the topic of %s keeps the rows of its earlier query until their keys are updated, so it can differ from "
-    "a SELECT that reads the state; drop and recreate the table to compute all rows again"
+    "its topic keeps the rows of its earlier query until their keys are updated, so it can differ from a SELECT "
+    "that reads the state"
 )
 
 
@@ -132,7 +132,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     if before is not None:
         check_upgrade(context, text, made, before, entry)
         if made.kind == "TABLE" and (before.query, repr(before.parameters)) != (query_text, repr(values)):
-            Logger("streamlog.sql").log(WARNING, _EARLIER_ROWS, entry.name)
+            pitfalls.warn("replaced-table-keeps-rows", f"table {entry.name}", _EARLIER_ROWS, count=0)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
@@ -259,7 +259,7 @@ def _check_leftovers(
     context: Context, text: str, made: syntax.CreateAs, topic: str, inputs: Collection[str]
 ) -> None:
     """Refuse or warn if a new query would take over the consumer group or the rows of another program."""
-    cluster, log = context.cluster, Logger("streamlog.sql").log
+    cluster = context.cluster
     read = {tp.topic for tp in cluster.consumer_group(made.name).offsets()}
     has_rows = (
         made.kind == "TABLE"
@@ -275,18 +275,11 @@ def _check_leftovers(
         )
         raise error_at(text, made.at, made.width, message)
     if read:
-        log(
-            WARNING,
-            "query %s resumes from the offsets of the existing consumer group with its name",
-            made.name,
-        )
+        message = "it resumes from the offsets of the existing consumer group with its name"
+        pitfalls.warn("query-resumes-group", f"query {made.name}", message, count=0)
     if has_rows:
-        log(
-            WARNING,
-            "the topic %r of table %s already has rows, which readers of the topic will see",
-            topic,
-            made.name,
-        )
+        message = f"its topic {topic!r} already has rows, which readers of the topic will see"
+        pitfalls.warn("table-topic-has-rows", f"table {made.name}", message, count=0)
 
 
 def done(message: str) -> Rows:

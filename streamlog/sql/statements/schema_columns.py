@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.errors import IncompatibleSchemaError, SerializationError
-from streamlog.runtime import WARNING, Logger
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import BIGINT, SqlType
 from streamlog.sql.lexer import error_at, words_of
@@ -85,13 +85,10 @@ def _inferred_columns(context: Context, name: str, topic: str, taken: Collection
     """Return the definitions of a topic's JSON fields. Once a stream has key columns, no others are inferred."""
     fields = context.planner.topic(topic).inferred_fields if topic in context.cluster.topics else {}
     if not fields:
-        Logger("streamlog.sql").log(
-            WARNING,
-            "%s has only the columns of its key, because %r has no JSON objects to infer others from; list them, "
-            "as in (n INT)",
-            name,
-            topic,
+        message = (
+            f"{name} has only the columns of its key, because there are no JSON objects to infer others from"
         )
+        pitfalls.warn("only-key-columns", f"topic {topic!r}", message, count=0)
     new = {field.upper(): field for field in fields if field.upper() not in taken}
     return [f"{quoted(field)} {type_text(fields[field])}" for field in new.values()]
 

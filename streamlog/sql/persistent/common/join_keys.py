@@ -6,7 +6,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Final
 
-from streamlog.runtime import WARNING, Logger
+from streamlog import pitfalls
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.functions.types import ANY, SqlType
@@ -17,19 +17,18 @@ from streamlog.sql.semantics import SEMANTICS, Semantics, note_outdated
 MIRRORED_KINDS: Final = {"INNER": "INNER", "LEFT": "RIGHT", "RIGHT": "LEFT", "FULL": "FULL"}
 
 
-def have_equal_keys(left: SqlType, right: SqlType, semantics: Semantics, is_lookup: bool = False) -> bool:
+def have_equal_keys(left: SqlType, right: SqlType, semantics: Semantics, table: str | None) -> bool:
     """Return whether equal values of two types serialize to equal keys. 7 and 7.0 do not, nor do 7.5 and 7.50.
 
-    If `is_lookup` is true, the right type is that of a table's key. A key of type ANY has the bytes that its writer
+    If the right type is that of a table's key, `table` is its topic. A key of type ANY has the bytes that its writer
     chose, so it is looked up as INSERT would write the left value, with a warning.
     """
-    if is_lookup and right.name == ANY and not _have_equal_keys(left, right, SEMANTICS):
-        Logger("streamlog.sql").log(
-            WARNING,
-            "a join looks up %s values in a table whose key has the type ANY, so it matches only keys that are "
-            "spelled alike, and not 7.0 with 7; declare the type of the key",
-            left,
+    if table is not None and right.name == ANY and not _have_equal_keys(left, right, SEMANTICS):
+        message = (
+            f"a join looks up {left} values in this table, whose key has the type ANY, so it matches only keys "
+            "that are spelled alike, and not 7.0 with 7"
         )
+        pitfalls.warn("untyped-join-key", f"topic {table!r}", message, count=0)
         return True
     are_equal = _have_equal_keys(left, right, semantics)
     if are_equal and not _have_equal_keys(left, right, SEMANTICS):

@@ -49,9 +49,7 @@ def joined(
     if table is None:  # A projection of a table would need a store of its own.
         right = compact(step, right, used.intersection(right.shape.columns))
     scope = step.expressions(left.shape, right.shape)
-    equalities, mismatched = _equalities(
-        relation.conditions, left, right, scope, step.semantics, table is not None
-    )
+    equalities, mismatched = _equalities(relation.conditions, left, right, scope, step.semantics, table)
     if len(equalities) < (1 if table is None else len(right.key_columns)):
         equalities += [_converted(step, equality, scope, table is not None) for equality in mismatched]
     if table is not None:
@@ -89,7 +87,7 @@ def _equalities(
     right: RowFlow,
     scope: ExpressionEvaluator,
     semantics: Semantics,
-    is_lookup: bool,
+    table: Scan | None,
 ) -> tuple[list[_Equality], list[_Equality]]:
     """Return the conditions whose operands can be join keys, and those whose operands need a conversion."""
     equalities: list[_Equality] = []
@@ -100,10 +98,8 @@ def _equalities(
         for first, second in ((condition.left, condition.right), (condition.right, condition.left)):
             own, other = names_in(first), names_in(second)
             if own and other and own <= left.shape.columns.keys() and other <= right.shape.columns.keys():
-                is_of_key = is_lookup and other <= set(right.key_columns)
-                is_key = have_equal_keys(
-                    scope.check(first).type, scope.check(second).type, semantics, is_of_key
-                )
+                topic = table.side.source.name if table and other <= set(right.key_columns) else None
+                is_key = have_equal_keys(scope.check(first).type, scope.check(second).type, semantics, topic)
                 (equalities if is_key else mismatched).append((condition, first, second))
     return equalities, mismatched
 
