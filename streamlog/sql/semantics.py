@@ -79,7 +79,6 @@ VERSION_8: Final = replace(
 RELEASED: Final = {semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8)}
 SEMANTICS: Final = VERSION_8
 """The rules for new definitions, and for queries that are not stored."""
-FIRST_SEMANTICS: Final = VERSION_1
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 
 
