@@ -8,6 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from streamlog.runtime import new_process_lock
+
 if TYPE_CHECKING:
     from streamlog.client.cancellation import Cancellation
     from streamlog.client.rows import Rows
@@ -74,6 +76,7 @@ class Sql(Protocol):
 
 
 SESSION: Final = "streamlog.sql.session"
+_first_use: Final = new_process_lock()
 
 
 class HasSql:
@@ -94,5 +97,7 @@ class HasSql:
         if self._sql is None:
             from importlib import import_module
 
-            self._sql = import_module(SESSION).Sql(self)
+            session = import_module(SESSION).Sql(self)
+            with _first_use:  # threads must share one session, because it runs the queries
+                self._sql = self._sql or session
         return self._sql
