@@ -107,6 +107,11 @@ class Program:
         return self._cluster
 
     @property
+    def subject(self) -> str:
+        """The subject of warnings about the program, such as "application 'shop'"."""
+        return f"{self.hooks.kind} {self.name!r}"
+
+    @property
     def has_cluster(self) -> bool:
         """Whether `cluster` has been opened."""
         return self._cluster is not None

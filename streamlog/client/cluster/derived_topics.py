@@ -17,6 +17,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -25,7 +26,7 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     TopicAuthorizationError,
 )
-from streamlog.runtime import INFO, WARNING, Logger
+from streamlog.runtime import INFO, Logger
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -105,14 +106,11 @@ class DerivedTopics:
         topic, log = self._cluster.topic(name), Logger(LOGGER).log
         replicas = topic.replication_factor
         if replicas < self._input_replicas:
-            log(
-                WARNING,
-                "topic %r has a replication factor of %d instead of %d, so the loss of a broker can destroy "
-                "its records; add replicas with kafka-reassign-partitions.sh or cluster.reassign()",
-                name,
-                replicas,
-                self._input_replicas,
+            message = (
+                f"it has a replication factor of {replicas} instead of {self._input_replicas}, so the loss of a "
+                "broker can destroy its records"
             )
+            pitfalls.warn("internal-topic-under-replicated", f"topic {name!r}", message, count=0)
         effective = readable_config(self._cluster, name)
         # A limit above Kafka's default was inherited from the inputs, and theirs may have been raised since.
         if int(effective.get(MESSAGE_BYTES, 0)) > MESSAGE_BYTES_DEFAULT and self.raise_size_limit(name):
@@ -130,13 +128,12 @@ class DerivedTopics:
                 log(INFO, "set %s on topic %r", _listed(inherited), name)
                 wrong = {option: value for option, value in wrong.items() if option in explicit}
         if wrong:
-            log(
-                WARNING,
-                "topic %r has %s, which can lose, alter or reject its records; set %s",
-                name,
-                _listed({option: effective[option] for option in wrong}),
-                _listed(wrong),
+            unsuitable = _listed({option: effective[option] for option in wrong})
+            message, remedy = (
+                f"it has {unsuitable}, which can lose, alter or reject its records",
+                f"Set {_listed(wrong)}",
             )
+            pitfalls.warn("internal-topic-misconfigured", f"topic {name!r}", message, count=0, remedy=remedy)
 
     def raise_size_limit(self, name: str) -> bool:
         """Give an internal topic the highest size limit among the inputs. Return whether that has raised it."""

@@ -4,4 +4,115 @@ from __future__ import annotations
 
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
-PITFALLS: tuple[Pitfall, ...] = ()
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "topics-not-copartitioned",
+        "Topics that must be co-partitioned place their keys differently, so joins miss matches or the state "
+        "of a key is split.",
+        "Write them with the same partitioner, or add `.repartition(n)` after each input.",
+    ),
+    Pitfall(
+        "keys-with-mixed-numbers",
+        "Computed keys are equal numbers of different types or scales, such as 1 and 1.0, which can be "
+        "different keys.",
+        "Convert them to one type and scale, for example with `float()` or `Decimal.quantize()`, and add 0 to "
+        "remove the sign of -0.0.",
+    ),
+    Pitfall(
+        "keys-with-utc-offsets",
+        "Computed keys are equal times with different UTC offsets, which are different keys.",
+        "Convert them to UTC, for example with `astimezone(timezone.utc)`.",
+    ),
+    Pitfall(
+        "key-field-added",
+        "The class of a store's keys has gained a field, so new records do not join the stored groups.",
+        "Rebuild the store with `app.reset()`, or group by a dict of the stored fields.",
+    ),
+    Pitfall(
+        "merged-keys-never-match",
+        "The keys of merged streams are written differently, so a later step never finds them equal.",
+        "Declare the format of each topic's keys with `key=`, or use `rekey(...)` to compute the same key on "
+        "both sides.",
+    ),
+    Pitfall(
+        "key-schema-ids-mixed",
+        "A topic's keys have their schema ids both in headers and in prefixes, so equal keys can differ.",
+        'Compare their values with `rekey(lambda key, _: key, "json", with_key=True)`.',
+    ),
+    Pitfall(
+        "decimals-read-as-text",
+        "A JSON Schema stores decimals as strings, so steps compare them and compute with them as text.",
+        "Read them with `serde.json_schema(Class)`, or convert them with `Decimal()`.",
+    ),
+    Pitfall(
+        "input-subject-reused",
+        "The registry denies an application its own subject, so changed values use the subject of the input.",
+        "Allow the registry's user to register the application's subject.",
+    ),
+    Pitfall(
+        "several-event-times",
+        "A topic is read with more than one event time but can be ordered by only one, so joins and merges "
+        "can miss records.",
+        "Write one of the streams to a topic of its own and read that.",
+    ),
+    Pitfall(
+        "join-sees-later-rows",
+        "Records return through a repartition topic to the task that read them, so a table that they join can "
+        "already have later rows.",
+        "Write the records to a topic with `to(...)`, and join them in another application.",
+    ),
+    Pitfall(
+        "table-topic-expires",
+        "A table's topic deletes records by age, so their rows are missing after a restart.",
+        'Keep the latest record of each key with `alter_config(cleanup_policy="compact")`.',
+    ),
+    Pitfall(
+        "input-older-than-retention",
+        "An application reads records that are older than their topic's retention time, so some may be "
+        "deleted before they are read.",
+        "Keep them with `alter_config(retention_ms=-1)`.",
+    ),
+    Pitfall(
+        "table-rows-undecodable",
+        "A table is restored without the records of its topic that cannot be decoded.",
+        "Correct the table's `value=` format, or write those keys again.",
+    ),
+    Pitfall(
+        "store-starts-empty",
+        "An application has run before without stores, or its internal topics were deleted, so a store lacks "
+        "the input that was already processed.",
+        "To include that input, rebuild the store with `app.reset(store)`.",
+    ),
+    Pitfall(
+        "application-offsets-restored",
+        "An application's offsets were deleted or have expired, so it resumes where its stores were last saved.",
+        "To process its input again, reset the application.",
+    ),
+    Pitfall(
+        "output-topic-missing",
+        "An application that has run before creates an output topic, which lacks the results of earlier runs.",
+        "To write all output again, call `app.reset()`.",
+    ),
+    Pitfall(
+        "upstream-query-stalled",
+        "A query keeps its windows open for another query that writes its input and no longer advances.",
+        "Run that query and those that it reads from, give it newer records, or TERMINATE it.",
+    ),
+    Pitfall(
+        "upstream-query-not-visible",
+        "A query may not see the progress of another query that writes its input, whose results can therefore "
+        "be late.",
+        "Allow Describe on that query's group and topics.",
+    ),
+    Pitfall(
+        "internal-topic-under-replicated",
+        "An internal topic has fewer replicas than its inputs, so the loss of a broker can destroy its records.",
+        "Add replicas with kafka-reassign-partitions.sh or `cluster.reassign()`.",
+    ),
+    Pitfall(
+        "internal-topic-misconfigured",
+        "An internal topic has options that can lose, alter or reject its records, and that streamlog may not "
+        "change.",
+        "Set the options that the warning lists.",
+    ),
+)

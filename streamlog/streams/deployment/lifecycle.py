@@ -6,10 +6,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.record import TopicPartition
-from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.comparison import Facts, compare, is_same_version, next_manifest
 from streamlog.streams.deployment.findings import Finding, Kind, Plan, refusal
 from streamlog.streams.deployment.manifest import (
@@ -57,14 +57,12 @@ class Deployment:
             raise refusal(self._program, plan.findings)
         for finding in plan.findings:
             if finding.kind is Kind.ADDED and self.facts.recorded.manifest is None:
-                message = (
-                    "application %r has run before without stores, or its internal topics were deleted: %s"
-                )
-                Logger("streamlog.streams").log(WARNING, message, self._name, finding.problem)
+                message = f"it has run before without stores, or its internal topics were deleted: {finding.problem}"
+                subject = f"{self._program.subject}, store {finding.name!r}"
+                pitfalls.warn("store-starts-empty", subject, message, count=0)
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
-                message = "application %r: %s. To process its input again, reset the application"
-                Logger("streamlog.streams").log(WARNING, message, self._name, finding.problem)
+                pitfalls.warn("application-offsets-restored", self._program.subject, finding.problem, count=0)
         if not self.parts.has_state:
             self._history.check(sorted(self.parts.inputs))
 

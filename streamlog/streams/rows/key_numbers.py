@@ -8,7 +8,7 @@ from datetime import datetime, time
 from decimal import Decimal, InvalidOperation
 from typing import TYPE_CHECKING, Any
 
-from streamlog.runtime import WARNING, Logger
+from streamlog import pitfalls
 from streamlog.streams.rows.batch import types_in
 from streamlog.values.keys import value_of
 from streamlog.values.spellings import NumberSpellings, omitted_default
@@ -18,11 +18,12 @@ if TYPE_CHECKING:
 
 
 class KeyNumbers:
-    """Watches the keys that one step computes in all its tasks, and warns at most once."""
+    """Watches the keys that one step computes in all its tasks, until it has found a conflict."""
 
     def __init__(self, step: str, program: Program | None) -> None:
         """SQL passes no `program` when it watches its own expressions."""
-        self._step, self._program = step, program
+        self._subject = f"expression {step}" if program is None else f"{program.subject}, {step}"
+        self._remedy = "CAST them to a DECIMAL with a scale" if program is None else None
         self._spellings = NumberSpellings(types_in) if program is None or program.hooks.checks_keys else None
         self._stored: list[Any] = []
         self._example: Any = None
@@ -57,25 +58,14 @@ class KeyNumbers:
             return
         self._spellings, self.needs_encoding = None, isinstance(pair[0], (bool, datetime, time))
         if isinstance(pair[0], (datetime, time)):
-            Logger("streamlog.streams").log(
-                WARNING,
-                "the keys of %s have times such as %s. Equal times with different UTC offsets are different "
-                "keys. Convert them to UTC, for example with astimezone(timezone.utc)",
-                self._step,
-                pair[0],
-            )
+            message = f"its keys have times such as {pair[0]}. Equal times with different UTC offsets are different keys"
+            pitfalls.warn("keys-with-utc-offsets", self._subject, message, count=0)
         else:
-            Logger("streamlog.streams").log(
-                WARNING,
-                "the keys of %s have numbers such as %r and %r. Equal numbers of different types or scales can "
-                "be different keys. %s",
-                self._step,
-                *pair,
-                "CAST them to a DECIMAL with a scale"
-                if self._program is None
-                else "Convert them to one type and scale, for example with float() or Decimal.quantize(), "
-                "and add 0 to remove the sign of -0.0",
+            message = (
+                f"its keys have numbers such as {pair[0]!r} and {pair[1]!r}. Equal numbers of different types "
+                "or scales can be different keys"
             )
+            pitfalls.warn("keys-with-mixed-numbers", self._subject, message, count=0, remedy=self._remedy)
 
     def _check_fields(self, keys: Sequence[Any]) -> None:
         """Warn if the store has keys from before their dataclass gained a field, or stored its defaults."""
@@ -84,11 +74,9 @@ class KeyNumbers:
         while self._example is not None and self._unchecked:
             if field := omitted_default(self._example, self._unchecked.pop()):
                 self._spellings = None
-                Logger("streamlog.streams").log(
-                    WARNING,
-                    "the keys of %s include %s, but the store has keys without that field, which are separate "
-                    "groups. Rebuild the store with app.reset(), or group by a dict of the stored fields",
-                    self._step,
-                    field,
+                message = (
+                    f"its keys include {field}, but the store has keys without that field, which are separate "
+                    "groups"
                 )
+                pitfalls.warn("key-field-added", self._subject, message, count=0)
                 return

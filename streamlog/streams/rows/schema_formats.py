@@ -18,11 +18,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.client import serde
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.schemas import SchemaRegistryError, is_denied
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas import frames
 from streamlog.schemas.adoption import Adoption
 from streamlog.schemas.documents import context_of
@@ -67,7 +67,8 @@ class SchemaFormat(Format):
         self.is_typed = getattr(codec.model, "cls", None) is not None
         self.id_headers = () if is_key else (frames.VALUE_HEADER,)
         self._own_topic = f"{application}-{getattr(codec.model, 'label', 'state')}"
-        self._has_warned = False
+        self._subject = f"application {application!r}" + ("" if topic is None else f", topic {topic!r}")
+        self._checks_decimals = not (self.is_typed or is_key)
         self.reset()
 
     def reset(self) -> None:
@@ -116,8 +117,11 @@ class SchemaFormat(Format):
         except SchemaRegistryError as error:
             if not is_denied(error) or self.serde.subject in (None, self._own.subject):
                 raise
-            message = "changed values use the subject %s, because %s cannot be registered: %s"
-            Logger("streamlog.streams").log(WARNING, message, self.serde.subject, self._own.subject, error)
+            message = (
+                f"changed values use the subject {self.serde.subject}, because {self._own.subject} cannot be "
+                f"registered: {error}"
+            )
+            pitfalls.warn("input-subject-reused", self._subject, message, count=0)
             return self.bound(self._own_topic)
         return self._own
 
@@ -138,14 +142,13 @@ class SchemaFormat(Format):
         bound = self._own
         decode = self._decode_one if self._is_key else bound.deserialize
         values = [None if data is None else decode(data) for data in column]
-        if bound.has_text_decimals and not (self.is_typed or self._is_key or self._has_warned):
-            self._has_warned = True
-            Logger("streamlog.streams").log(
-                WARNING,
-                "value=%s reads a JSON Schema whose decimals are strings, so they are compared and computed "
-                "with as text. Read them with serde.json_schema(Class), or convert them with Decimal()",
-                self.name,
+        if bound.has_text_decimals and self._checks_decimals:
+            self._checks_decimals = False  # stores decode single values, so a repeated warning would be slow
+            message = (
+                f"value={self.name} reads a JSON Schema whose decimals are strings, so they are compared and "
+                "computed with as text"
             )
+            pitfalls.warn("decimals-read-as-text", self._subject, message, count=0)
         return values
 
     # -- keys --------------------------------------------------------------------------------------------
@@ -174,12 +177,11 @@ class SchemaFormat(Format):
             elif key and (frame := frames.frame_of(key)):
                 places.setdefault("prefix", frame)
         if self.is_compared and len(places) > 1 and not was_mixed:
-            Logger("streamlog.streams").log(
-                WARNING,
-                "the keys of %r have their schema ids both in headers and in prefixes, so equal keys can be "
-                'different keys. Compare their values with rekey(lambda key, _: key, "json", with_key=True)',
-                self.topic,
+            message = (
+                "its keys have their schema ids both in headers and in prefixes, so equal keys can be "
+                "different keys"
             )
+            pitfalls.warn("key-schema-ids-mixed", self._subject, message, count=0)
 
     def with_key_headers(self, rows: RowBatch) -> Sequence[Headers] | None:
         """Return the headers of rows, with the schema id of each key that has lost it in a stateful step."""

@@ -129,25 +129,27 @@ class Timing:
         }
         """The order of a plan's topics at equal times."""
 
-    def warnings(self) -> Iterator[str]:
-        """Describe the parts of the program whose results can depend on partitions and batches."""
+    def warnings(self) -> Iterator[tuple[str, str, str]]:
+        """Yield a warning's name, topic and message for each part whose results can depend on batches."""
         for topic, rule in self.rules.items():
             plan = self.readers[topic]
             others = [node for node in plan.sources[topic] if getattr(node, "time_rule", None) != rule]
             if others and any(
                 node.meets or node.kind == "merge" for plan in self.plans for node in plan.nodes
             ):
-                yield (
-                    f"reads {topic!r} with more than one event time, but can order it by only one, so joins and "
-                    "merges can miss records; write one of the streams to a topic of its own and read that"
+                message = (
+                    "the topic is read with more than one event time, but can be ordered by only one, so "
+                    "joins and merges can miss records"
                 )
+                yield "several-event-times", topic, message
         for topic in sorted(self.ordered - self.awaited):
             nodes = self.readers[topic].nodes
             if any(node.meets and node.is_by_row and topic in self.lineages[node].topics for node in nodes):
-                yield (
-                    f"joins a table after {topic!r} has returned records to the task that read them, so they can "
-                    "see later versions of its rows"
+                message = (
+                    "a table is joined after the topic has returned records to the task that read them, so "
+                    "they can see later versions of its rows"
                 )
+                yield "join-sees-later-rows", topic, message
 
     def _trace(self, nodes: Sequence[Node]) -> None:
         topics = {node: topic for plan in self.plans for topic, some in plan.sources.items() for node in some}

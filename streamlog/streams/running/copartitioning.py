@@ -23,9 +23,9 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.record import TopicPartition
-from streamlog.runtime import WARNING, Logger
 from streamlog.streams.deployment.manifest import GROWN
 from streamlog.streams.rows.topology import Node, RepartitionNode, changelog_topic, repartition_topic
 from streamlog.streams.running.copartition_groups import CopartitionGroup, all_groups, copartition_groups
@@ -124,7 +124,7 @@ class Copartitioning:
     def observe(self, columns: Columns) -> None:
         """Check a sample of records that were read."""
         for group in self._groups_of_input.get(columns.topic, ()):
-            if columns.keys and not (group.has_warned and group.partitioner):
+            if columns.keys and not (group.is_known_misplaced and group.partitioner):
                 stride = (len(columns) - 1) // CHECKED_KEYS + 1
                 group.add(columns.topic, columns.partition, columns.keys[::stride])
                 self._next_offsets[TopicPartition(columns.topic, columns.partition)] = columns.offsets[-1] + 1
@@ -316,12 +316,12 @@ class Copartitioning:
         return recorded or group.partitioner
 
     def _warn_if_misplaced(self, group: CopartitionGroup) -> None:
-        if group.has_warned:
+        if group.is_known_misplaced:
             return
         routes = {(self._partitioner_of(move, group), move.partitions) for move in group.moves}
         if routes <= {(group.partitioner, group.partitions)} and not group.has_misplaced_keys:
             return
-        group.has_warned = True
+        group.is_known_misplaced = True
         name = self._program.name
         topics = [f"{topic!r} by {placement}" for topic, placement in group.placements.items()]
         topics += [
@@ -329,15 +329,15 @@ class Copartitioning:
             f"over {move.partitions} partitions"
             for move in group.moves
         ]
-        Logger("streamlog.streams").log(
-            WARNING,
-            "application %r misses join matches or splits the state of a key, because topics that must be "
-            "co-partitioned place their keys differently: %s. Write them with the same partitioner, or add "
-            ".repartition(%d) after each input (for a table: app.stream(topic).repartition(%d).to_table()). "
-            "Alternatively, stop the application and call app.reset(); the next run then repartitions the "
-            "inputs that need it and recomputes all results",
-            name,
-            "; ".join(topics),
-            group.partitions,
-            group.partitions,
+        count = group.partitions
+        pitfalls.warn(
+            "topics-not-copartitioned",
+            f"{self._program.subject}, inputs {', '.join(map(repr, group.placements))}",
+            "it misses join matches or splits the state of a key, because topics that must be co-partitioned "
+            f"place their keys differently: {'; '.join(topics)}",
+            count=0,
+            remedy=f"Write them with the same partitioner, or add .repartition({count}) after each input (for a "
+            f"table: app.stream(topic).repartition({count}).to_table()). Alternatively, stop the application "
+            "and call app.reset(); the next run then repartitions the inputs that need it and recomputes all "
+            "results",
         )

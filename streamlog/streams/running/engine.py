@@ -17,6 +17,7 @@ from collections.abc import Iterable, Mapping
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, processing_producer, runtime_of
 from streamlog.client.cluster.record_sizes import any_size, explaining_sizes
 from streamlog.client.consuming.consumer import engine_of
@@ -162,8 +163,8 @@ class Engine:
         """Create the topics that plans need, and record them in the manifest."""
         program, cluster, self.plans = self.program, self.cluster, plans
         self._timing = timing = Timing(program.topology.nodes, plans, program.hooks.links())
-        for warning in timing.warnings():
-            Logger("streamlog.streams").log(WARNING, "application %r %s", program.name, warning)
+        for name, topic, message in timing.warnings():
+            pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
         make_topics(program, cluster, plans)
         self._known_topics = {*program.outputs, *timing.moves}
         self._trimming = TopicPurger(cluster, timing.moves)

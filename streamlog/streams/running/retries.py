@@ -23,7 +23,7 @@ class Retries:
 
     def __init__(self, program: Program, clock: Clock) -> None:
         self._program, self._clock = program, clock
-        self._log = LimitedLog("streamlog.streams", f"{program.hooks.kind} {program.name!r}", clock)
+        self._log = LimitedLog("streamlog.streams", program.subject, clock)
         self._since_ms = 0
         self._is_shown = False
         self.error: StreamlogError | None = None
@@ -42,9 +42,7 @@ class Retries:
         """Note that the application is making progress again."""
         self.error = None
         if self._is_shown:
-            Logger("streamlog.streams").log(
-                INFO, "%s %r has recovered", self._program.hooks.kind, self._program.name
-            )
+            Logger("streamlog.streams").log(INFO, "%s has recovered", self._program.subject)
             self._show(None)
 
     def close(self) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
@@ -117,8 +118,8 @@ def make_topics(program: Program, cluster: Cluster, plans: list[Subtopology]) ->
         )
     for topic, (count, config) in missing.items():
         if topic in outputs and cluster.consumer_group(program.name).offsets():
-            message = "application %r creates its missing output %r, which lacks the results of earlier runs"
-            Logger("streamlog.streams").log(WARNING, message, program.name, topic)
+            message = "this missing output is created, and lacks the results of earlier runs"
+            pitfalls.warn("output-topic-missing", f"{program.subject}, topic {topic!r}", message, count=0)
         topics.create(
             topic, count, topics.for_letters(config) if topic == program.options.dead_letters else config
         )

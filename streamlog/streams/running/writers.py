@@ -10,11 +10,11 @@ from collections.abc import Iterable, Mapping
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.groups.consumer_group import committed_with_metadata
 from streamlog.errors import AuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
-from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.links import Feed, Links
 from streamlog.streams.rows.time_analysis import Lineage
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
@@ -45,7 +45,6 @@ class Writers:
         self.committed: dict[str, Committed] = {}
         self._states: dict[str, dict[TopicPartition, PartitionState]] = {}
         self._channels: dict[tuple[str, str], list[WatermarkInput]] = {}
-        self._denied: set[str] = set()
         self._stalls: dict[str, tuple[int, int, int]] = {}
         """The limit of each writer that holds a watermark back, since when, and the reader's time then."""
 
@@ -57,15 +56,16 @@ class Writers:
         self.committed, self._states, self._channels = {}, {}, {}
         for writer in self._groups:
             try:
-                found = committed_with_metadata(self._groups[writer], None)
+                commits = committed_with_metadata(self._groups[writer], None)
                 committed = {
                     tp: (commit.offset, decode_progress(commit.metadata, False))
-                    for tp, commit in found.items()
+                    for tp, commit in commits.items()
                 }
                 self._states[writer] = self._states_of(writer, committed)
                 self.committed[writer] = committed
             except AuthorizationError as error:
-                self._log_denied(writer, error)
+                message = f"it cannot wait for query {writer}, whose results may therefore be late: {error}"
+                self._warn("upstream-query-not-visible", writer, message)
 
     def channels(self, feed: Feed) -> list[WatermarkInput]:
         """Return the inputs of a topic's watermark, one for each task that writes to it."""
@@ -99,33 +99,17 @@ class Writers:
                     stall = limit_ms, wall_ms, time_ms
                 is_overtaken = time_ms > stall[2] or any(channel.is_lagging for channel in channels)
                 if is_overtaken and wall_ms - stall[1] >= STALL_MS:
-                    self._log_stall(writer, topic)
+                    message = (
+                        f"it keeps its windows open for query {writer}, which writes to {topic} and has not "
+                        f"advanced for {STALL_MS // 1000} s"
+                    )
+                    self._warn("upstream-query-stalled", writer, message)
                     stall = limit_ms, UNLIMITED, time_ms
                 stalls[writer] = stall
         self._stalls = stalls
 
-    def _log_stall(self, writer: str, topic: str) -> None:
-        Logger("streamlog.streams").log(
-            WARNING,
-            "query %s keeps its windows open for query %s, which writes to %s and has not advanced for %d s. "
-            "Run it and the queries that it reads from, give it newer records, or TERMINATE it",
-            self._name,
-            writer,
-            topic,
-            STALL_MS // 1000,
-        )
-
-    def _log_denied(self, writer: str, error: AuthorizationError) -> None:
-        if writer not in self._denied:
-            self._denied.add(writer)
-            Logger("streamlog.streams").log(
-                WARNING,
-                "query %s cannot wait for query %s, whose results may therefore be late: %s. Allow Describe "
-                "on that query's group and topics",
-                self._name,
-                writer,
-                error,
-            )
+    def _warn(self, name: str, writer: str, message: str) -> None:
+        pitfalls.warn(name, f"query {self._name!r}, writer {writer!r}", message, count=0)
 
     def _states_of(self, writer: str, committed: Committed) -> dict[TopicPartition, PartitionState]:
         """Return the state of each partition that a writer reads. Those upstream must have been read before."""

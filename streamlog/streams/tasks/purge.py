@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.config.durations import format_duration
 from streamlog.errors import AuthorizationError, StreamlogError
@@ -90,43 +91,38 @@ def _is_trimmed(fold: LoggedStore) -> bool:
 
 
 class AgeWatch:
-    """A check that warns, once per topic, if retention may delete records that the application needs."""
+    """A check that warns if retention may delete records that the application needs."""
 
     def __init__(self, program: Program, cluster: Cluster) -> None:
-        self._name, self._cluster = program.name, cluster
+        self._subject, self._cluster = program.subject, cluster
         self._tables = {spec.source_topic for spec, _ in program.topology.stores.values()}
-        self._warned: set[str] = set()
 
     def look(self, place: TopicPartition, timestamp: int, now_ms: int) -> None:
         """Check a partition, given the timestamp of the first record that was read from it."""
         topic = place.topic
-        if topic in self._warned:
-            return
         config = readable_config(self._cluster, topic)
         if not config:
             return
         retention_ms, policy = int(config["retention.ms"]), config["cleanup.policy"]
         if "delete" not in policy or retention_ms < 0:
             return
+        subject, retention = f"{self._subject}, topic {topic!r}", format_duration(retention_ms)
         if topic in self._tables and "compact" not in policy:
-            self._warn(
-                topic,
-                "reads %r as a table, but the topic deletes records after %s (retention.ms), so those rows "
-                "will be missing after a restart. To keep the latest record of each key, call "
-                "cluster.topic(%r).alter_config(cleanup_policy='compact')",
-                retention_ms,
+            pitfalls.warn(
+                "table-topic-expires",
+                subject,
+                f"it reads {topic!r} as a table, but the topic deletes records after {retention} (retention.ms), "
+                "so those rows will be missing after a restart",
+                count=0,
+                remedy="To keep the latest record of each key, call "
+                f"cluster.topic({topic!r}).alter_config(cleanup_policy='compact')",
             )
         elif now_ms - timestamp > retention_ms:
-            self._warn(
-                topic,
-                "reads records of %r that are older than its retention time of %s (retention.ms), so some "
-                "may be deleted before they are read. To keep them, call "
-                "cluster.topic(%r).alter_config(retention_ms=-1)",
-                retention_ms,
+            pitfalls.warn(
+                "input-older-than-retention",
+                subject,
+                f"it reads records of {topic!r} that are older than its retention time of {retention} "
+                "(retention.ms), so some may be deleted before they are read",
+                count=0,
+                remedy=f"To keep them, call cluster.topic({topic!r}).alter_config(retention_ms=-1)",
             )
-
-    def _warn(self, topic: str, text: str, retention_ms: int) -> None:
-        self._warned.add(topic)
-        Logger("streamlog.streams").log(
-            WARNING, f"application %r {text}", self._name, topic, format_duration(retention_ms), topic
-        )

@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from itertools import compress
 from typing import TYPE_CHECKING, Final
 
+from streamlog import pitfalls
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.resent_copies import columns_for
@@ -14,7 +15,6 @@ from streamlog.columns import FIELDS
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
-from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.formats import Format
 from streamlog.streams.tasks.checkpoint import BLOCK_RECORDS, Checkpoints, LoggedStore
 
@@ -106,11 +106,12 @@ def _read_log(
             fold.next_offset = reader.position(place)
         fold.next_offset = max(fold.next_offset, end)
     if undecodable:
-        Logger("streamlog.streams").log(
-            WARNING,
-            "application %r loads table %r without %s of %s that cannot be decoded. The first error: %s",
-            *(program.name, fold.spec.name, plural(len(undecodable), "record"), place, undecodable[0]),
+        message = (
+            f"it loads table {fold.spec.name!r} without {plural(len(undecodable), 'record')} of {place} that "
+            f"cannot be decoded. The first error: {undecodable[0]}"
         )
+        # Each restoration finds the same records again, so they have no total.
+        pitfalls.warn("table-rows-undecodable", f"{program.subject}, partition {place}", message, count=0)
 
 
 def _await_end(cluster: Cluster, place: TopicPartition) -> None:

@@ -55,7 +55,7 @@ def test_topic_gets_fewer_replicas_and_a_warning_while_a_broker_is_down(caplog):
         cluster.brokers[2].stop()
         DerivedTopics(cluster, ["in"]).ensure("state", 1, COMPACTED)
         assert cluster.topic("state").replication_factor == 2
-    assert "topic 'state' has a replication factor of 2 instead of 3" in caplog.text
+    assert "topic 'state': it has a replication factor of 2 instead of 3" in caplog.text
 
 
 def test_inherited_options_are_corrected_and_explicit_ones_are_reported(caplog):
@@ -70,7 +70,9 @@ def test_inherited_options_are_corrected_and_explicit_ones_are_reported(caplog):
             "cleanup.policy": "delete",
         }
     [warning] = [record.getMessage() for record in caplog.records if record.levelname == "WARNING"]
-    assert "has cleanup.policy=delete," in warning and warning.endswith("set cleanup.policy=compact")
+    assert "has cleanup.policy=delete," in warning and warning.endswith(
+        "Set cleanup.policy=compact [internal-topic-misconfigured]"
+    )
 
 
 def test_timestamp_limits_are_omitted_for_brokers_that_do_not_know_them(monkeypatch):

@@ -535,7 +535,7 @@ def test_deleted_output_is_created_again_with_a_warning(cluster, caplog):
     assert "missing output" not in caplog.text
     cluster.delete_topic("out")
     run(cluster, copying)
-    assert "creates its missing output 'out'" in caplog.text
+    assert "topic 'out': this missing output is created" in caplog.text
 
 
 def test_query_that_copies_a_grown_table_has_the_latest_rows(cluster):

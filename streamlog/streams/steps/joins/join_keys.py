@@ -15,8 +15,8 @@ from copy import copy
 from itertools import combinations, islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
-from streamlog.runtime import WARNING, Logger
 from streamlog.streams.rows.batch import RowBatch
 from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry
 from streamlog.streams.rows.topology import ALL, Node, Operate, handed_on
@@ -155,22 +155,26 @@ class SpellingCheck:
                 spelling = f"data with the schema id {int.from_bytes(key[1:5], 'big')}"
             self._examples[side].setdefault(spelling or "", key)
 
+    def _example(self, side: int) -> str:
+        spelling, key = next(iter(self._examples[side].items()))
+        return f"{spelling}, such as {key!r:.80}"
+
+    @property
+    def problem(self) -> str:
+        """The difference between the sides, once both have samples."""
+        return f"can never match: the left keys are {self._example(0)}, and the right keys are {self._example(1)}"
+
     def check(self) -> None:
         """Compare the samples."""
         left, right = self._examples
         self.is_done = "" in left or "" in right or not left.keys().isdisjoint(right)
         if left and right and not self.is_done:
-            found = [
-                f"{name}, such as {key!r:.80}"
-                for side in self._examples
-                for name, key in islice(side.items(), 1)
-            ]
             raise ConfigError(
-                f"{self._step!r} can never match: the left keys are {found[0]}, and the right keys are {found[1]}. "
+                f"{self._step!r} {self.problem}. "
                 "Declare the format of each topic's keys with key=, or use rekey(...) to compute the same key "
                 "on both sides, as in rekey(lambda order: str(order['customer']))",
                 option="key",
-                value=found[0],
+                value=self._example(0),
                 allowed="keys that are written in the same way",
             )
 
@@ -195,11 +199,12 @@ def guard_merge(node: Node, program: Program, formats: list[Format], result: For
             check.add(side, rows.keys if rows else ())
         try:
             check.check()
-        except ConfigError as error:
+        except ConfigError:
             if check.differs_in_quotes and all(_encoding(formats[number]) for number in pair):
                 raise
             check.is_done = True
-            Logger("streamlog.streams").log(WARNING, "the keys of %s", error)
+            subject = f"{program.subject}, {node!r} of inputs {pair[0] + 1} and {pair[1] + 1}"
+            pitfalls.warn("merged-keys-never-match", subject, f"its keys {check.problem}", count=0)
 
     def open(task: Task) -> Operate:
         merge = open_merge(task)

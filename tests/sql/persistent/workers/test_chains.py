@@ -364,7 +364,9 @@ def test_stopped_writer_is_logged_once(driven, caplog):
     queries.run(WEB, "counts")
     for after_ms, count in ((writers.STALL_MS - 1, 0), (1, 1), (writers.STALL_MS, 1)):
         queries.run("counts", after_ms=after_ms)
-        assert caplog.text.count("keeps its windows open") == caplog.text.count(MOBILE) == count
+        assert (
+            caplog.text.count("keeps its windows open") == caplog.text.count(f"for query {MOBILE}") == count
+        )
     assert written(cluster) == 0
 
 
