@@ -28,8 +28,8 @@ if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
 
 EXIT_CODE: Final = 128 + signal.SIGTERM
-STOP_MS_MAX: Final = 25_000
-"""The time for the current records. With `EXIT_MS_MAX`, it is the grace period of Kubernetes."""
+STOP_MS_MAX: Final = 300_000
+"""The time for the current records: the default `max_poll_interval_ms`. Supervisors have their own, shorter limits."""
 EXIT_MS_MAX: Final = 5_000
 CHECK_MS: Final = 10
 _DEFAULTS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
