@@ -4,11 +4,12 @@ import random
 import re
 from collections import Counter
 from contextlib import suppress
+from unittest import mock
 
 import pytest
 
 import streamlog
-from streamlog import connectors
+from streamlog import connectors, pitfalls
 from streamlog.errors import CommitFailedError
 from streamlog.testing import Simulation, read_records
 
@@ -138,7 +139,7 @@ class Worker:
         return b"%d %d" % place
 
 
-def check_story(seed, way, caplog):
+def check_story(seed, way, warn):
     simulation = Simulation(seed, stall_max_ms=DAY_MS)
     options = {"sync": "off", "runtime": simulation, "offsets_retention_check_interval_ms": 1_000}
     with streamlog.open(":memory:", **options) as cluster:
@@ -166,7 +167,7 @@ def check_story(seed, way, caplog):
         outputs = Counter(tuple(map(int, record.value.split())) for record in read_records(cluster, "out"))
     missed = {
         (int(number), offset)
-        for count, number, end in GAP.findall(caplog.text)
+        for count, number, end in GAP.findall(str(warn.call_args_list))
         for offset in range(int(end) - int(count.replace(",", "")), int(end))
     }
     finished = story.successes + letters
@@ -182,5 +183,6 @@ def check_story(seed, way, caplog):
 @pytest.mark.parametrize(
     "seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 60))]
 )
-def test_backlog_finishes_gaps_are_reported_and_only_crashes_repeat_records(seed, way, caplog):
-    check_story(seed, way, caplog)
+def test_backlog_finishes_gaps_are_reported_and_only_crashes_repeat_records(seed, way):
+    with mock.patch.object(pitfalls, "warn") as warn:  # the log has only the first gap and the total
+        check_story(seed, way, warn)
