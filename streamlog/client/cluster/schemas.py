@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.internals import backend_of, before_closing
+from streamlog.runtime import new_process_lock
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 TOPIC: Final = "_schemas"
 IMPLEMENTATION: Final = "streamlog.schemas.opening"
+_first_use: Final = new_process_lock()
 
 
 class HasSchemas:
@@ -35,7 +37,9 @@ class HasSchemas:
             ```
         """
         if self._schemas is None:
-            self._schemas = _implementation().embedded_registry(self)
+            registry = _implementation().embedded_registry(self)
+            with _first_use:  # threads must share one registry, or their changes would fence each other
+                self._schemas = self._schemas or registry
         return self._schemas
 
 
