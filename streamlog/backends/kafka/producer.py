@@ -31,6 +31,7 @@ from streamlog.backends.kafka.options import KafkaProducerConfig, producer_optio
 from streamlog.client.metrics import ProducerTraffic
 from streamlog.client.producing.callbacks import DeliveryCallbacks
 from streamlog.client.producing.checks import check_size
+from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.producing.expiry import ExpiredRecords
 from streamlog.client.producing.failures import FailedBatches
 from streamlog.client.producing.gate import Gate
@@ -170,6 +171,7 @@ class KafkaProducer:
         self.lock = runtime.turn_lock()
         self._service = Service(runtime, "streamlog-producer", self._serve)
         self.callbacks = DeliveryCallbacks(self.lock, self._service, runtime)
+        self.closing = Exclusion(runtime, self.callbacks, "closing the producer")
         self._traffic = ProducerTraffic(connection.metrics, self, self.clock.monotonic_ms())
         self._records_max = sys.maxsize
         self.librdkafka = self.make_client()

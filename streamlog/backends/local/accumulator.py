@@ -29,6 +29,7 @@ from streamlog._native import speedups
 from streamlog.backends.local.buffer_pool import BufferPool
 from streamlog.backends.local.group_commit import GroupCommit
 from streamlog.backends.local.sender import Sender
+from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.producing.expiry import ExpiredRecords
 from streamlog.client.producing.producer_batch import ProducerBatch, SendFuture, SentMany
 from streamlog.client.producing.topic_buffer import TopicBuffer, by_partition
@@ -77,6 +78,7 @@ class RecordAccumulator:
         self.transactions: TransactionBackend | None = None
         self.sender = Sender(backend, config, loop, self._serve)
         self.callbacks = self.sender.callbacks
+        self.closing = Exclusion(backend.runtime, self.callbacks, "closing the producer")
         self.expired = ExpiredRecords(self._topic_config)
         self._backend = backend
         self._loop = loop

@@ -8,6 +8,7 @@ The corresponding Kafka classes are named in parentheses.
       partitioner              chooses the partition of a record
       topic_buffer             the open batches of one topic; groups records by partition
     backend                    the interface between the producer and its implementations
+      exclusion                one thread at a time closes, or begins or ends a transaction
       gate                     the check for a full buffer
     producer_batch             a batch and the futures of its records (ProducerBatch, FutureRecordMetadata)
       callbacks, awaiting      delivery callbacks and asyncio support

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
     from streamlog.client.producing.callbacks import DeliveryCallbacks
+    from streamlog.client.producing.exclusion import Exclusion
     from streamlog.client.producing.expiry import ExpiredRecords
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.producing.producer_batch import SendFuture, SentMany
@@ -31,6 +32,8 @@ class ProducerBackend(Protocol):
     topics: dict[str, TopicBuffer]
     """Buffers by topic. `Producer.send` looks here for an open batch before it calls `append`."""
     callbacks: DeliveryCallbacks
+    closing: Exclusion
+    """Makes a second `Producer.close` wait for the first, whose records would fail if the cluster closed next."""
     expired: ExpiredRecords
     timestamp_ms_min: int
     """The earliest timestamp that a record may have."""

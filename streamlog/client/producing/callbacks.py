@@ -33,6 +33,7 @@ class DeliveryCallbacks:
         self._lock = lock
         self._runtime = runtime
         self._runs_in: int | None = None  # the thread that is running callbacks
+        self._thread: int | None = None  # the producer's thread, which calls `run` until `close`
         self._begun = self._ended = 0  # number of `run` calls started and finished
         self._flushing: list[Waiter] = []
         self._service = service
@@ -44,9 +45,9 @@ class DeliveryCallbacks:
         return bool(self._batches)
 
     @property
-    def is_inside(self) -> bool:
-        """Whether the caller is a delivery callback. Another thread's flush may be waiting for it."""
-        return self._runs_in == self._runtime.caller()
+    def is_their_thread(self) -> bool:
+        """Whether the caller runs in the thread that runs the callbacks, for which others may be waiting."""
+        return self._thread == self._runtime.caller()
 
     def add(self, batch: ProducerBatch, callback: Callback, future: SendFuture | None = None) -> None:
         """Schedule `callback` to run when the batch is written or has failed.
@@ -80,6 +81,8 @@ class DeliveryCallbacks:
         """Run the callbacks of completed batches, in order per partition."""
         self._begun += 1
         self._runs_in = self._runtime.caller()
+        if not self._closed:
+            self._thread = self._runs_in
         try:
             self._run_settled()
         finally:
@@ -112,7 +115,7 @@ class DeliveryCallbacks:
 
         Return immediately when called from a callback, which would otherwise wait for itself.
         """
-        if not (self._batches or self._runs_in) or self.is_inside:
+        if not (self._batches or self._runs_in) or self._runs_in == self._runtime.caller():
             return
         # Wait for the next `run`: one in progress may miss batches that completed after it began.
         round_after = self._begun + 1

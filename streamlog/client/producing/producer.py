@@ -335,7 +335,7 @@ class Producer(SuggestsNames):
         The producer is closed even if one of the errors below is raised. Closing it again has no effect,
         unless the first call was interrupted (by Ctrl-C, for example), in which case closing resumes. If a
         signal handler calls this method while the same thread is inside a producer operation, the producer
-        closes when that operation finishes.
+        closes when that operation finishes. If another thread is closing the producer, this call waits for it.
 
         Args:
             timeout: Maximum time to wait, in seconds. Defaults to `delivery_timeout_ms` plus one second.
@@ -352,7 +352,15 @@ class Producer(SuggestsNames):
         if backend.is_foreign:
             # In a forked child, skip the lock, which a thread of the parent may have held.
             backend.is_closed = True
-        if backend.is_closed or backend.after_own_step(partial(self.close, timeout)):
+            return
+        if backend.is_closed and not backend.closing.is_running:
+            return
+        if not backend.after_own_step(partial(self.close, timeout)):
+            backend.closing.run(partial(self._close, timeout, timeout_ms), timeout_ms)
+
+    def _close(self, timeout: float | None, timeout_ms: int) -> None:
+        backend = self._backend
+        if backend.is_closed:
             return
         try:
             try:

@@ -15,8 +15,9 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
+from streamlog.client.producing.exclusion import Exclusion
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.client.transactions.queue import TransactionQueue, nesting_error
 from streamlog.client.transactions.transaction import FATAL, Ongoing, Transaction
@@ -25,17 +26,16 @@ from streamlog.errors import (
     DeliveryError,
     IllegalStateError,
     StreamlogError,
-    StreamlogTimeoutError,
     TransactionAbortableError,
 )
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.errors.wording import plural
-from streamlog.runtime import Runtime, ThreadedRuntime, TurnLock, new_reentrant_lock
 
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.config import ProducerConfig
+    from streamlog.runtime import Runtime
 
 
 class TransactionBackend:
@@ -61,9 +61,7 @@ class TransactionBackend:
         and any others are updated afterwards through `Transaction.tell`.
         """
         self.queue = self.new_queue()
-        # Not a `turn_lock`, whose holder must not wait for a broker. A simulation's locks are reentrant.
-        is_threaded = isinstance(runtime, ThreadedRuntime)
-        self._transition_lock = new_reentrant_lock() if is_threaded else cast(TurnLock, runtime.lock())
+        self._transitions = Exclusion(runtime, producer.callbacks, "beginning or ending a transaction")
 
     @property
     def is_foreign(self) -> bool:
@@ -135,22 +133,10 @@ class TransactionBackend:
 
     def exclusively(self, transition: Callable[[], None], ongoing: Ongoing | None = None) -> None:
         """Run a begin, commit or abort once no other thread is running one. Raises StreamlogTimeoutError."""
-        lock = self._transition_lock
-        # The lock's holder may be this thread, a thread of the parent process, or waiting for this callback.
-        if lock._is_owned() or self.is_foreign or self.producer.callbacks.is_inside:
-            return transition()
-        try:
-            if not (lock.acquire(False) or lock.acquire(timeout=self.end_timeout_ms(ongoing) / 1000)):
-                raise StreamlogTimeoutError(
-                    "timed out waiting for another thread, which is beginning or ending a transaction of the "
-                    f"producer with transactional_id={self.config.transactional_id!r}"
-                )
-            return transition()
-        finally:
-            try:  # make no call before `release`, or an interrupt could leak the lock
-                lock.release()
-            except RuntimeError:
-                pass  # it was not acquired
+        if self.is_foreign:  # a thread of the parent process may have been running one
+            transition()
+        else:
+            self._transitions.run(transition, self.end_timeout_ms(ongoing))
 
     def abandon(self, ongoing: Ongoing) -> None:
         """Mark a transaction for aborting. It accepts no more records and blocks the next transaction."""
