@@ -34,10 +34,10 @@ from streamlog.sql.parsing.tree_transforms import (
     changed,
     columns_in,
     expand_fields,
+    fingerprint,
     name_of,
     own_parts_of,
     parts_of,
-    shape,
     with_case,
 )
 from streamlog.sql.semantics import note_outdated
@@ -171,7 +171,7 @@ class ExpressionEvaluator:
                 return syntax.Name(scope.find(part).source, "#") if isinstance(part, syntax.Name) else None
             return None
 
-        return shape(changed(node, resolved))
+        return fingerprint(changed(node, resolved))
 
     def bind(self, parameters: Parameters) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the previous values."""
@@ -305,7 +305,7 @@ class Plan:
         self.having: syntax.Expression | None = changed(
             query.having, lambda node: self._resolved(node) if isinstance(node, syntax.Name) else None
         )
-        self.folds: list[AggregateCall] = []
+        self.calls: list[AggregateCall] = []
         results = [*(column.expression for column in self.selected), *self.order]
         if self.having is not None:
             results.append(self.having)
@@ -363,7 +363,7 @@ class Plan:
         group_by, selected = self.query.group_by, [column.expression for column in self.selected]
         if self.query.is_distinct:
             return selected
-        if shape(group_by) == shape((syntax.Name("ALL"),)) and "ALL" not in self._input_names:
+        if fingerprint(group_by) == fingerprint((syntax.Name("ALL"),)) and "ALL" not in self._input_names:
             return [expression for expression in selected if not any(map(is_aggregate, parts_of(expression)))]
         return [self._resolved(expression) for expression in group_by]
 
@@ -423,18 +423,18 @@ class Plan:
         for name in WINDOW_COLUMNS if self.query.window is not None else ():
             types[name] = BIGINT
             for source in (None, *(source for source, _ in self.rows.named.values())):
-                computed[shape(syntax.Name(name, source))] = name
+                computed[fingerprint(syntax.Name(name, source))] = name
         for number, grouping in enumerate(self.groups):
-            computed.setdefault(shape(grouping), f"group {number}")
+            computed.setdefault(fingerprint(grouping), f"group {number}")
             columns.setdefault(self.rows.identity(grouping), f"group {number}")
             types[f"group {number}"] = self.rows.check(grouping).type
 
         def change(node: syntax.Node) -> syntax.Node | None:
-            known = shape(node)
+            known = fingerprint(node)
             if is_aggregate(node) and known not in computed:
-                computed[known] = name = f"aggregate {len(self.folds)}"
-                self.folds.append(self._folded(node))
-                types[name] = self.folds[-1].type
+                computed[known] = name = f"aggregate {len(self.calls)}"
+                self.calls.append(self._aggregate_call(node))
+                types[name] = self.calls[-1].type
             if known in computed:
                 return syntax.Name(computed[known], at=node.at, width=node.width)
             if group := columns.get(self.rows.identity(node)):
@@ -458,7 +458,7 @@ class Plan:
         if self.having is not None:
             self.results.check(self.having)
 
-    def _folded(self, node: syntax.Call) -> AggregateCall:
+    def _aggregate_call(self, node: syntax.Call) -> AggregateCall:
         """Validate and plan an aggregate call, raising `SqlError` if its arguments are invalid."""
         about = AGGREGATES[node.name]
         given = node.arguments
@@ -530,10 +530,10 @@ class Plan:
     def inputs(self) -> list[syntax.Expression]:
         """All expressions that are evaluated on the input rows."""
         if self.is_grouped:
-            found = [*self.groups, *(argument for fold in self.folds for argument in fold.arguments)]
+            expressions = [*self.groups, *(argument for call in self.calls for argument in call.arguments)]
         else:
-            found = [*(column.expression for column in self.selected), *self.order]
-        return found if self.query.where is None else [self.query.where, *found]
+            expressions = [*(column.expression for column in self.selected), *self.order]
+        return expressions if self.query.where is None else [self.query.where, *expressions]
 
 
 def follow(

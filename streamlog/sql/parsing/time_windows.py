@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import changed, name_of, shape
+from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of
 from streamlog.sql.syntax import Binary, Call, Expression, Literal, Name, Node, Query, TableReference, Window
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ def with_group_window(text: str, query: Query) -> Query:
         if not isinstance(node, Call) or not _has_interval(node, names):
             return None
         function, _, part = node.name.partition("_")
-        if function != call.name or shape(node.arguments[1:]) != shape(call.arguments[1:]):
+        if function != call.name or fingerprint(node.arguments[1:]) != fingerprint(call.arguments[1:]):
             message = f"{node.name} must have the same window as {call.name} in GROUP BY"
             raise error_at(text, node.at, node.width, message)
         place: dict[str, Any] = {"at": node.at, "width": node.width}
@@ -167,7 +167,7 @@ def watermark(parser: QueryParser) -> tuple[str, int]:
             delay_ms = delay.value
         else:
             delay_ms = _interval_ms(parser._text, delay)
-    if shape(expression) != shape(Name(name)):
+    if fingerprint(expression) != fingerprint(Name(name)):
         message = f"a watermark must be the column minus a delay, such as {name} - INTERVAL '5' SECOND"
         raise error_at(parser._text, word.at, word.width, message)
     return name, delay_ms

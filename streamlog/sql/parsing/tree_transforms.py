@@ -119,17 +119,17 @@ def conjunction(conditions: Sequence[Expression]) -> Expression | None:
     return reduce(partial(Binary, "AND", at=conditions[0].at, width=conditions[0].width), conditions)
 
 
-def shape(value: object) -> Fingerprint:
+def fingerprint(value: object) -> Fingerprint:
     """Return a key that is equal for equivalent nodes, ignoring their position and the case of most names."""
     if isinstance(value, Name):
         return ("Name", value.name if value.keeps_case else value.name.upper(), (value.source or "").upper())
     if isinstance(value, Node):
         fields = [
-            shape(getattr(value, name)) for name in value.__struct_fields__ if name not in _NOT_COMPARED
+            fingerprint(getattr(value, name)) for name in value.__struct_fields__ if name not in _NOT_COMPARED
         ]
         return (type(value).__name__, *fields)
     if isinstance(value, tuple):
-        return tuple(map(shape, value))
+        return tuple(map(fingerprint, value))
     return (type(value).__name__, value)  # The type distinguishes 1 from TRUE.
 
 
@@ -143,9 +143,9 @@ def changed(node: Any, change: Callable[[Node], Node | None]) -> Any:
         return tuple(changed(child, change) for child in node)
     if not isinstance(node, Node):
         return node
-    found = change(node)
-    if found is not None:
-        return found
+    replacement = change(node)
+    if replacement is not None:
+        return replacement
     names = _names_of(node)
     within = (lambda child: None if _is_one_of(child, names) else change(child)) if names else change
     fields = {name: changed(getattr(node, name), within) for name in node.__struct_fields__}
@@ -167,7 +167,7 @@ def with_semantics(node: Any, semantics: Semantics) -> Any:
 
 
 def with_case(node: Node) -> Name | None:
-    """Make the case of a name significant for `shape`. Return None for other nodes, as `changed` expects."""
+    """Make the case of a name significant for `fingerprint`. Return None for other nodes, as `changed` expects."""
     return replace(node, keeps_case=True) if isinstance(node, Name) else None
 
 

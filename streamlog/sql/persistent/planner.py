@@ -236,7 +236,7 @@ class Planner:
             persistent = plan()
         persistent.respelled = sorted({side.source.name for side in sides if side.respells_keys})
         persistent.found = {
-            side.source.name: as_text(found) for side in sides if (found := side.source.found)
+            side.source.name: as_text(inferred) for side in sides if (inferred := side.source.found)
         }
         for source in (side.source for side in sides):
             if source.registered is not None and source.registered.key_version is not None:

@@ -21,7 +21,7 @@ from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.accumulators import DoubleMax, DoubleMin
 from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.typedefs import Block, Column, SqlValue
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.typedefs import AggregateState, Key, Partial
@@ -58,21 +58,21 @@ def grouped(
     windows = None if plan.query.window is None else _windows_of(plan.query.window)
     is_plain = len(plan.groups) == 1 and windows is None
     is_single = not plan.groups and windows is None
-    folding = _Folding(plan.folds)
+    aggregation = _Aggregation(plan.calls)
     # Partial aggregates are merged in time order, so others must wait until the session of each row is known.
-    waits = isinstance(windows, session) and not all(fold.aggregate.commutes for fold in plan.folds)
+    waits = isinstance(windows, session) and not all(call.aggregate.commutes for call in plan.calls)
     waiting: list[tuple[list[Any], list[Column]]] = []
     try:
         for count, block in blocks:
-            columns = [_argument(plan.rows, argument.fold, block, count) for argument in folding.arguments]
+            columns = [_argument(plan.rows, each.call, block, count) for each in aggregation.arguments]
             if is_single:
-                folding.add(count, None, columns)
+                aggregation.add(count, None, columns)
                 continue
             keys = groups.of(
                 [plan.rows.compute(group, block, count) for group in plan.groups], count, is_plain
             )
             if windows is None:
-                folding.add(count, keys, columns)
+                aggregation.add(count, keys, columns)
             else:
                 for some, values in _in_windows(
                     windows, plan.rows.compute(time, block, count), keys, columns
@@ -81,50 +81,50 @@ def grouped(
                     if waits:
                         waiting.append((some, values))
                     else:
-                        folding.add(len(some), some, values)
+                        aggregation.add(len(some), some, values)
         if waiting and isinstance(windows, session):
             sessions = _session_keys(windows, {key: None for some, _ in waiting for key in some})
             for some, values in waiting:
                 check_cancelled()
-                folding.add(len(some), list(map(sessions.__getitem__, some)), values)
-        keys, partials = folding.end()
+                aggregation.add(len(some), list(map(sessions.__getitem__, some)), values)
+        keys, partials = aggregation.end()
     except TypeError as error:
         message = f"cannot aggregate values of different types: {error}. Use CAST to convert them to one type"
         raise error_at(plan.text, plan.query.at, plan.query.width, message) from error
     if isinstance(windows, session) and not waits:
-        keys, states = _sessions(windows, plan.folds, keys, partials)
+        keys, states = _sessions(windows, plan.calls, keys, partials)
     else:
         states = [
-            fold.aggregate.join_all([None] * len(keys), some)
-            for fold, some in zip(plan.folds, partials[1:], strict=True)
+            call.aggregate.join_all([None] * len(keys), some)
+            for call, some in zip(plan.calls, partials[1:], strict=True)
         ]
     if is_single and not keys:
-        keys, states = [()], [[None] for _ in plan.folds]
+        keys, states = [()], [[None] for _ in plan.calls]
     return len(keys), _results(plan, [keys] if is_plain else list(zip(*keys, strict=True)), states, groups)
 
 
-def _argument(rows: ExpressionEvaluator, fold: AggregateCall, block: Block, count: int) -> Column:
+def _argument(rows: ExpressionEvaluator, call: AggregateCall, block: Block, count: int) -> Column:
     """Evaluate the arguments of an aggregate for each row."""
-    given = [rows.compute(argument, block, count) for argument in fold.arguments]
-    for number, column in enumerate(given) if fold.takes_numbers else ():
+    given = [rows.compute(argument, block, count) for argument in call.arguments]
+    for number, column in enumerate(given) if call.takes_numbers else ():
         is_numeric = representatives(column) is not column and not isinstance(column[0], str)
-        if not is_numeric or _needs_conversion(fold):
-            given[number] = numbers_only(column, fold.types[number])
-    if _skips_strings(fold):
+        if not is_numeric or _needs_conversion(call):
+            given[number] = numbers_only(column, call.types[number])
+    if _skips_strings(call):
         given[0] = [None if isinstance(value, str) else value for value in given[0]]
     if len(given) == 1:
         return given[0]
     return [None if None in row else row for row in zip(*given, strict=True)]
 
 
-def _skips_strings(fold: AggregateCall) -> bool:
+def _skips_strings(call: AggregateCall) -> bool:
     """Return whether an aggregate orders CSV dates or times. The topic warns about cells that remained strings."""
-    return fold.about.compares and fold.types[0].is_from_text and not fold.takes_numbers
+    return call.about.compares and call.types[0].is_from_text and not call.takes_numbers
 
 
-def _needs_conversion(fold: AggregateCall) -> bool:
+def _needs_conversion(call: AggregateCall) -> bool:
     """Return whether a TRUE among numbers could reach the result. `_results` converts that of MIN and MAX."""
-    return not fold.about.takes_numbers and fold.about.name not in _EXTREMES
+    return not call.about.takes_numbers and call.about.name not in _EXTREMES
 
 
 def _results(
@@ -136,11 +136,11 @@ def _results(
     block: Block = dict(zip(names, keys or [() for _ in names], strict=True))
     for number in range(len(plan.groups)):
         block[f"group {number}"] = groups.values(number, block[f"group {number}"])
-    for number, (fold, column) in enumerate(zip(plan.folds, states, strict=True)):
-        empty, result = fold.about.of_nothing, fold.aggregate.result
+    for number, (call, column) in enumerate(zip(plan.calls, states, strict=True)):
+        empty, result = call.about.of_nothing, call.aggregate.result
         results = [empty if state is None else result(state) for state in column]
-        if fold.takes_numbers and fold.about.name in _EXTREMES:
-            results = numbers_only(results, fold.type)
+        if call.takes_numbers and call.about.name in _EXTREMES:
+            results = numbers_only(results, call.type)
         block[f"aggregate {number}"] = results
     return block
 
@@ -186,8 +186,8 @@ def _size(partial: Partial) -> int:
 class _Argument:
     """The values of one expression by group, which are buffered for all the aggregates that take it."""
 
-    def __init__(self, fold: AggregateCall) -> None:
-        self.fold = fold
+    def __init__(self, call: AggregateCall) -> None:
+        self.call = call
         self.users: list[_Partials] = []
         self.by_key: defaultdict[Key, list[SqlValue]] = defaultdict(list)
         self._has_nulls = False
@@ -238,17 +238,18 @@ class _Argument:
         self.by_key, self._has_nulls = defaultdict(list), False
 
 
-class _Folding:
+class _Aggregation:
     """The aggregates of a query. Each distinct argument is evaluated and split by group once."""
 
-    def __init__(self, folds: Sequence[AggregateCall]) -> None:
+    def __init__(self, calls: Sequence[AggregateCall]) -> None:
         self._counts: Counter[Any] = Counter()
-        self._partials = [_Partials(fold.aggregate) if fold.arguments else None for fold in folds]
+        self._partials = [_Partials(call.aggregate) if call.arguments else None for call in calls]
         arguments: dict[Any, _Argument] = {}
-        for fold, partials in zip(folds, self._partials, strict=True):
+        for call, partials in zip(calls, self._partials, strict=True):
             if partials is not None:
-                key = shape(fold.arguments), fold.takes_numbers, _needs_conversion(fold), _skips_strings(fold)
-                arguments.setdefault(key, _Argument(fold)).users.append(partials)
+                conversions = call.takes_numbers, _needs_conversion(call), _skips_strings(call)
+                key = fingerprint(call.arguments), conversions
+                arguments.setdefault(key, _Argument(call)).users.append(partials)
         self.arguments = list(arguments.values())
         self._has_row_count = None in self._partials
         """Whether the query has COUNT(*). Otherwise the counts only list the groups, and can be too low."""
@@ -338,16 +339,16 @@ def _session_keys(windows: session, keys: Collection[Any]) -> dict[Any, Any]:
 
 
 def _sessions(
-    windows: session, folds: Sequence[AggregateCall], keys: list[Any], partials: list[list[Partial]]
+    windows: session, calls: Sequence[AggregateCall], keys: list[Any], partials: list[list[Partial]]
 ) -> tuple[list[Any], list[list[Any]]]:
     """Merge per-timestamp partial aggregates into session windows."""
-    parts = [COUNT_ROWS.make(None), *(fold.aggregate for fold in folds)]
+    parts = [COUNT_ROWS.make(None), *(call.aggregate for call in calls)]
     aggregates = Aggregates(None, {str(number): part for number, part in enumerate(parts)})
     by_group: dict[Any, list[Any]] = {}
     rows = zip(keys, zip(*partials, strict=True), strict=True)
     for (time, _, *group), partial in sorted(rows, key=lambda row: int(row[0][0])):
         kept = by_group.setdefault(tuple(group), [])
         kept[-1:] = windows.add(kept[-1:], time, partial, aggregates, -1) or []
-    found = [(group, session) for group, sessions in by_group.items() for session in sessions]
-    states = [[state[number] for _, (*_, state) in found] for number in range(1, len(parts))]
-    return [(start, end, *group) for group, (start, end, _) in found], states
+    group_sessions = [(group, session) for group, sessions in by_group.items() for session in sessions]
+    states = [[state[number] for _, (*_, state) in group_sessions] for number in range(1, len(parts))]
+    return [(start, end, *group) for group, (start, end, _) in group_sessions], states

@@ -35,7 +35,7 @@ from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.registry import FUNCTIONS, SYNONYMS, built_in_name
 from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of, shape, with_case
+from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
@@ -316,17 +316,17 @@ class _Statement:
                 kind, subquery = "value", node
             else:
                 return self._current_time(node)
-            key = kind, shape(changed(subquery, with_case))
+            key = kind, fingerprint(changed(subquery, with_case))
             if key not in known:
                 known[key] = self._evaluated(subquery, kind)
-            found = known[key]
+            cached = known[key]
             if not isinstance(node, syntax.In):
-                return found  # type: ignore[no-any-return]
+                return cached  # type: ignore[no-any-return]
             operand, at, width = changed(node.operand, change), node.at, node.width
-            if isinstance(found, InValues):
-                return InSet(operand, found, node.is_not, at=at, width=width)
-            found = msgspec.structs.replace(found, operand=operand)
-            return syntax.Unary("NOT", found, at=at, width=width) if node.is_not else found
+            if isinstance(cached, InValues):
+                return InSet(operand, cached, node.is_not, at=at, width=width)
+            cached = msgspec.structs.replace(cached, operand=operand)
+            return syntax.Unary("NOT", cached, at=at, width=width) if node.is_not else cached
 
         select = []
         for number, item in enumerate(query.select, 1):

@@ -6,7 +6,7 @@ import pytest
 
 from streamlog.errors import SqlError
 from streamlog.sql.parsing.parser import parse, parse_parts
-from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.syntax import (
     Binary,
     Call,
@@ -92,7 +92,9 @@ def test_clause_without_effect_is_rejected(text, message):
     ["OFFSET 5 ROWS FETCH FIRST 2 ROWS ONLY", "FETCH NEXT 2 ROWS ONLY OFFSET 5", "OFFSET 5 LIMIT 2"],
 )
 def test_standard_offset_and_fetch(clauses):
-    assert shape(one(f"SELECT a FROM t {clauses}")) == shape(one("SELECT a FROM t LIMIT 2 OFFSET 5"))
+    assert fingerprint(one(f"SELECT a FROM t {clauses}")) == fingerprint(
+        one("SELECT a FROM t LIMIT 2 OFFSET 5")
+    )
     assert one("SELECT a FROM t FETCH FIRST ROW ONLY").limit == 1
 
 
@@ -166,7 +168,9 @@ def test_special_syntax_becomes_function_calls():
         ("DATE_TRUNC(hour, t)", "DATE_TRUNC('hour', t)"),
         ("INTERVAL '2' HOURS", "INTERVAL '120 minutes'"),
     ):
-        assert shape(one(f"SELECT {phrase} FROM s")) == shape(one(f"SELECT {plain} FROM s")), phrase
+        assert fingerprint(one(f"SELECT {phrase} FROM s")) == fingerprint(one(f"SELECT {plain} FROM s")), (
+            phrase
+        )
 
 
 def test_topics_may_have_hyphens_and_dots():
@@ -176,4 +180,4 @@ def test_topics_may_have_hyphens_and_dots():
 
 
 def test_double_equals_sign():
-    assert shape(one("SELECT a FROM t WHERE a == 1")) == shape(one("SELECT a FROM t WHERE a = 1"))
+    assert fingerprint(one("SELECT a FROM t WHERE a == 1")) == fingerprint(one("SELECT a FROM t WHERE a = 1"))

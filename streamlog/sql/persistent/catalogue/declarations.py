@@ -191,7 +191,7 @@ def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS)
     columns: dict[str, SqlType] = {}
     keys: dict[str, SqlType] = {}
     headers: dict[str, tuple[str | None, SqlType]] = {}
-    folded: set[str] = set()
+    upper_names: set[str] = set()
     wanted = "PRIMARY KEY" if create.kind == "TABLE" else "KEY"
     for column in create.columns or ():
         type = type_of(column.type)
@@ -199,7 +199,7 @@ def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS)
             raise error_at(text, column.type.at, column.type.width, type)
         is_quoted = text[column.at] in '"`'  # Quoted names may differ only in case.
         is_taken = column.name in columns or column.name in keys or column.name in headers
-        if is_taken or (not is_quoted and column.name.upper() in folded):
+        if is_taken or (not is_quoted and column.name.upper() in upper_names):
             raise error_at(text, column.at, column.width, f"{column.name} appears twice")
         if column.role in ("HEADERS", "HEADER"):
             headers[column.name] = _header(text, column, type)
@@ -208,7 +208,7 @@ def declared(text: str, create: syntax.Create, semantics: Semantics = SEMANTICS)
             message = f"the key of a {create.kind.lower()} is declared with {wanted}"
             raise error_at(text, column.at, column.width, message)
         (columns if column.role is None else keys)[column.name] = type
-        folded.add(column.name.upper())
+        upper_names.add(column.name.upper())
     if create.kind == "TABLE" and not keys and "key" not in options:
         message = "a table needs a key: write PRIMARY KEY after its column"
         raise error_at(text, create.at, create.width, message)

@@ -49,7 +49,7 @@ def read_back(column: Column, type: SqlType) -> Column:
     )
 
 
-class ExactFold(Aggregate):
+class TypedAggregate(Aggregate):
     """A wrapper that passes typed values to another aggregate and stores its state as strings."""
 
     def __init__(self, of: Aggregate, argument: Selector, types: Sequence[SqlType]) -> None:

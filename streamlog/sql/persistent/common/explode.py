@@ -21,7 +21,14 @@ from streamlog.sql.functions.aggregates import AGGREGATES
 from streamlog.sql.functions.arrays import CUBE, FOR_EACH, cube
 from streamlog.sql.functions.types import ANY, UNKNOWN, SqlType
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import changed, name_of, own_parts_of, parts_of, shape, with_case
+from streamlog.sql.parsing.tree_transforms import (
+    changed,
+    fingerprint,
+    name_of,
+    own_parts_of,
+    parts_of,
+    with_case,
+)
 from streamlog.sql.typedefs import Column, SqlValue
 
 NAMES: Final = ("EXPLODE", "CUBE_EXPLODE")
@@ -126,7 +133,9 @@ def _for_each(expression: syntax.Expression, calls: Sequence[syntax.Call]) -> sy
     """Rewrite an expression that contains table functions to an array with its value for each output row."""
     at, width = expression.at, expression.width
     arrays = {
-        shape(call): call.arguments[0] if call.name == "EXPLODE" else syntax.Call(CUBE, call.arguments, at=at)
+        fingerprint(call): call.arguments[0]
+        if call.name == "EXPLODE"
+        else syntax.Call(CUBE, call.arguments, at=at)
         for call in calls
     }
     names = {key: f"element {number}" for number, key in enumerate(arrays)}
@@ -134,9 +143,9 @@ def _for_each(expression: syntax.Expression, calls: Sequence[syntax.Call]) -> sy
     def element(node: syntax.Node) -> syntax.Node | None:
         if not _is_call(node):
             return None
-        array = arrays[shape(node)]
+        array = arrays[fingerprint(node)]
         if any(isinstance(part, syntax.Call) for part in parts_of(array)):  # Compute it only once per row.
-            return syntax.Name(names[shape(node)], at=node.at, width=node.width)
+            return syntax.Name(names[fingerprint(node)], at=node.at, width=node.width)
         return syntax.Item(
             array, syntax.Name("element index"), at=node.at, width=node.width
         )  # Keeps the type.

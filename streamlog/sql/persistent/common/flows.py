@@ -3,7 +3,7 @@
     source --> Flow --> join, group, rank, distinct or over --> Flow --> ... --> topic
 
 Invariants of the flows between those steps:
- 1. The type of the rows has exactly the columns of the shape, in order.
+ 1. The type of the rows has exactly the columns of the schema, in order.
  2. An append-only flow is a `Stream` without None rows. Its record keys need not be unique or present.
  3. An updating flow is a `Table`. The record key identifies a row, is never None, and is produced by only one
     task. A change to None deletes the row, and each change has the exact previous row if a later step asks for it.
@@ -43,7 +43,7 @@ class RowFlow(msgspec.Struct):
 
     of: StreamOrTable
     """The `streams` stream or table."""
-    shape: RowSchema
+    schema: RowSchema
     is_table: bool
     keys: frozenset[str] = frozenset()
     """The columns whose values equal the record key, if each row is in the partition of that key."""
@@ -93,14 +93,14 @@ class StepContext(msgspec.Struct, frozen=True):
     """Whether the statement has EMIT FINAL."""
     semantics: Semantics = SEMANTICS
 
-    def expressions(self, *shapes: RowSchema) -> ExpressionEvaluator:
-        """Return the name resolution and type checks for the columns of some shapes."""
-        columns = {name: type for shape in shapes for name, type in shape.columns.items()}
+    def expressions(self, *schemas: RowSchema) -> ExpressionEvaluator:
+        """Return the name resolution and type checks for the columns of some schemas."""
+        columns = {name: type for schema in schemas for name, type in schema.columns.items()}
         return ExpressionEvaluator(self.text, columns, self.parameters)
 
-    def rows(self, shape: RowSchema) -> RowExpressions:
-        """Return a compiler of expressions over rows of one shape."""
-        return RowExpressions(self.text, self.expressions(shape), shape, self.parameters, self.semantics)
+    def rows(self, schema: RowSchema) -> RowExpressions:
+        """Return a compiler of expressions over rows of one schema."""
+        return RowExpressions(self.text, self.expressions(schema), schema, self.parameters, self.semantics)
 
     def error(self, node: syntax.Node, message: str) -> SqlError:
         return error_at(self.text, node.at, node.width, message)
@@ -148,7 +148,7 @@ class GroupSpec(msgspec.Struct, frozen=True, kw_only=True):
     node: syntax.Node
     keys: tuple[syntax.Expression, ...]
     """The grouping expressions. Without any, all rows of a window form one group."""
-    folds: tuple[AggregateCall, ...]
+    calls: tuple[AggregateCall, ...]
     columns: Mapping[str, SqlType]
     """The result columns that later steps use."""
     window: syntax.Window | None = None
@@ -172,8 +172,8 @@ class RankSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the rows are ordered only by processing time."""
 
 
-def shape_of(columns: Mapping[str, SqlType], unsure: Collection[str] = ()) -> RowSchema:
-    """Create the shape of an intermediate result. `unsure` columns may hold values of other types."""
+def schema_of(columns: Mapping[str, SqlType], unsure: Collection[str] = ()) -> RowSchema:
+    """Create the schema of an intermediate result. `unsure` columns may hold values of other types."""
     called = {name: str(number) for number, name in enumerate(columns)}
     return RowSchema(columns, called, frozenset(unsure).intersection(columns))
 

@@ -20,9 +20,9 @@ from streamlog.sql.functions.aggregates import COUNT_ROWS, numbers_only
 from streamlog.sql.functions.identity import storable
 from streamlog.sql.functions.table_accumulators import exact_total
 from streamlog.sql.functions.types import ANY, DECIMAL, SqlType, text_of, widened
-from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY, KeyLayout
-from streamlog.sql.persistent.common.exact_aggregates import ExactFold, needs_values, read_back
+from streamlog.sql.persistent.common.exact_aggregates import TypedAggregate, needs_values, read_back
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Block, Column, SqlValue
@@ -62,7 +62,7 @@ class GroupStates:
         self,
         rows: RowExpressions,
         key_types: Sequence[SqlType],
-        folds: Sequence[tuple[AggregateCall, Sequence[SqlType]]],
+        calls: Sequence[tuple[AggregateCall, Sequence[SqlType]]],
         window: syntax.Window | None,
         *,
         stored: Mapping[int, StreamExpression],
@@ -74,14 +74,14 @@ class GroupStates:
         Args:
             rows: The compiler of expressions over the input.
             key_types: The type of each grouping expression.
-            folds: The aggregate calls, each with the types of its arguments.
+            calls: The aggregate calls, each with the types of its arguments.
             window: The WINDOW clause.
             stored: The grouping values to keep in the state, by position.
             is_table: Whether rows can be retracted.
             is_standard: Whether a SUM is NULL again, rather than 0, once all its values have been retracted.
         """
         self._rows, self._is_table, self._is_standard = rows, is_table, is_standard
-        self._folds = [fold for fold, _ in folds]
+        self._calls = [call for call, _ in calls]
         self._arguments: dict[Any, StreamExpression] = {}
         window_ms = None if window is None else 0 if window.kind == "SESSION" else window.size_ms
         self._keys = KeyLayout(
@@ -89,11 +89,11 @@ class GroupStates:
             window_ms=window_ms,
         )
         self._stored = {f"group {number}": f"group{number or ''}" for number in stored}
-        parts = {f"a{number}": self._aggregate(*fold) for number, fold in enumerate(folds)}
-        for part, fold in zip(parts.values(), self._folds, strict=True):
-            part.arguments = described(constants=list(fold.constants))
+        parts = {f"a{number}": self._aggregate(*call) for number, call in enumerate(calls)}
+        for part, call in zip(parts.values(), self._calls, strict=True):
+            part.arguments = described(constants=list(call.constants))
         parts |= {self._stored[f"group {number}"]: _GroupValue(value) for number, value in stored.items()}
-        counts = [number for number, fold in enumerate(self._folds) if fold.about is COUNT_ROWS]
+        counts = [number for number, call in enumerate(self._calls) if call.about is COUNT_ROWS]
         self.counter = counts[0] if counts else len(parts)
         if not counts:
             parts["n"] = count()  # The group must exist even if all its values are NULL.
@@ -106,20 +106,20 @@ class GroupStates:
 
     def _argument(self, expression: syntax.Expression) -> StreamExpression:
         """Compile an argument. Aggregates that get the same object share its evaluation."""
-        known = shape(expression)
+        known = fingerprint(expression)
         if known not in self._arguments:
             self._arguments[known] = self._rows.of(expression)
         return self._arguments[known]
 
-    def _aggregate(self, fold: AggregateCall, types: Sequence[SqlType]) -> Aggregate:
-        about = fold.about
-        if not fold.arguments:
-            return about.make(None, *fold.constants)
-        given = list(map(self._argument, fold.arguments))
+    def _aggregate(self, call: AggregateCall, types: Sequence[SqlType]) -> Aggregate:
+        about = call.about
+        if not call.arguments:
+            return about.make(None, *call.constants)
+        given = list(map(self._argument, call.arguments))
         is_exact = needs_values(about, types)
-        takes_numbers = fold.takes_numbers and not all(map(self._rows.are_numbers, fold.arguments))
+        takes_numbers = call.takes_numbers and not all(map(self._rows.are_numbers, call.arguments))
         sums_exactly = self._rows.semantics.exact_float_aggregates
-        compared = self._in_state(types[0]) if self._rows.are_numbers(fold.arguments[0]) else types[0]
+        compared = self._in_state(types[0]) if self._rows.are_numbers(call.arguments[0]) else types[0]
         may_be_mixed = types[0].may_have_fractions or types[0].name == ANY
         is_mixed = sums_exactly and may_be_mixed
         is_rounded = may_be_mixed or (types[0].name == "DOUBLE" and not self._is_standard)
@@ -127,7 +127,7 @@ class GroupStates:
             note_outdated("a sum or average does not recover from a NaN, an infinity or a very large value")
         has_floats = is_mixed or (sums_exactly and types[0].name == "DOUBLE")
         has_own_state = self._is_table and (
-            is_sorted(fold) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))
+            is_sorted(call) or ((self._is_standard or has_floats) and about.name in ("SUM", "AVG"))
         )
         """Whether the state is new enough to hold values of any type."""
 
@@ -149,18 +149,18 @@ class GroupStates:
             not is_exact
             and len(given) == 1
             and not takes_numbers
-            and fold.type.name in ("BIGINT", "INTEGER", "DOUBLE")
+            and call.type.name in ("BIGINT", "INTEGER", "DOUBLE")
         )
         selector = given[0] if is_plain else StreamExpression(", ".join(map(repr, given)), compute)
         if self._is_table and about.for_tables is not None:  # JSON can represent the states of these.
-            return about.for_tables(selector, *fold.constants)
-        if has_own_state and not is_sorted(fold):
+            return about.for_tables(selector, *call.constants)
+        if has_own_state and not is_sorted(call):
             is_average = about.name == "AVG"
             return exact_total(
                 selector, types[0], is_average, is_mixed, not (is_average or self._is_standard)
             )
-        made = about.make(selector, *fold.constants)
-        return ExactFold(made, selector, types) if is_exact and not has_own_state else made
+        made = about.make(selector, *call.constants)
+        return TypedAggregate(made, selector, types) if is_exact and not has_own_state else made
 
     def _in_state(self, type: SqlType) -> SqlType:
         """Return a type without the limit on the digits of decimals, which a sum can exceed.
@@ -192,16 +192,16 @@ class GroupStates:
     def state_columns(self, states: list[AggregateState], used: Collection[str]) -> Block:
         """Return the other columns among `used`, given the states."""
         results = dict(zip(self._names, self.aggregates.result_columns(states), strict=True))
-        found: Block = {name: results[part] for name, part in self._stored.items() if name in used}
-        for number, fold in enumerate(self._folds):
+        block: Block = {name: results[part] for name, part in self._stored.items() if name in used}
+        for number, call in enumerate(self._calls):
             if f"aggregate {number}" not in used:
                 continue
-            type = DECIMAL if is_decimal_average(fold) else self._in_state(fold.type)
+            type = DECIMAL if is_decimal_average(call) else self._in_state(call.type)
             column = read_back(results[f"a{number}"], type)
-            if fold.about.of_nothing is not None and has_none(column):
-                column = [fold.about.of_nothing if value is None else value for value in column]
-            found[f"aggregate {number}"] = column
-        return found
+            if call.about.of_nothing is not None and has_none(column):
+                column = [call.about.of_nothing if value is None else value for value in column]
+            block[f"aggregate {number}"] = column
+        return block
 
     def row_counts(self, states: list[AggregateState]) -> Column:
         """Return the number of rows in each group."""
@@ -218,23 +218,23 @@ def with_null_key(key: StreamExpression) -> StreamExpression:
     return StreamExpression(repr(key), compute)
 
 
-def is_decimal_average(fold: AggregateCall) -> bool:
+def is_decimal_average(call: AggregateCall) -> bool:
     """Return whether an aggregate's results are decimals although its type is DOUBLE."""
-    return fold.about.name in ("AVG", "AVG_DISTINCT") and fold.types[0].name == "DECIMAL"
+    return call.about.name in ("AVG", "AVG_DISTINCT") and call.types[0].name == "DECIMAL"
 
 
-def is_sorted(fold: AggregateCall) -> bool:
+def is_sorted(call: AggregateCall) -> bool:
     """Return whether an aggregate over a table keeps the sorted values of each group."""
-    return fold.about.for_tables is None and isinstance(fold.aggregate.with_members(True), OfSorted)
+    return call.about.for_tables is None and isinstance(call.aggregate.with_members(True), OfSorted)
 
 
-def retraction_error(fold: AggregateCall) -> str | None:
+def retraction_error(call: AggregateCall) -> str | None:
     """Return a message if an aggregate cannot retract the updated rows of a table, or else None."""
-    if fold.about.for_tables is not None or fold.aggregate.with_members(True).can_retract:
+    if call.about.for_tables is not None or call.aggregate.with_members(True).can_retract:
         return None
-    call = fold.about.name + (" with these arguments" if fold.about.name.startswith("COLLECT") else "")
+    function = call.about.name + (" with these arguments" if call.about.name.startswith("COLLECT") else "")
     return (
-        f"{call} is not supported on a table because it depends on the order of the rows and cannot retract "
+        f"{function} is not supported on a table because it depends on the order of the rows and cannot retract "
         "updated ones. Use MIN, MAX or ARG_MAX, or, to aggregate over the full history, create a stream on the "
         "table's topic and group that instead"
     )

@@ -219,7 +219,7 @@ def flow_of(
     """Columns stored outside the record value. They are added to the rows after decoding."""
     within = [name for name in columns if name not in not_in_values]
     ordered = {name: columns[name] for name in [*within, *not_in_values]}
-    shape = RowSchema(
+    schema = RowSchema(
         {name: source.columns[own] for name, own in ordered.items()},
         ordered,
         frozenset() if source.is_declared else frozenset(ordered),
@@ -235,15 +235,16 @@ def flow_of(
         stream = stream.process(_under_plain_key(side.key_type, side.keys.format == "KAFKA"), value="bytes")
         side, moves = msgspec.structs.replace(side, source=source.with_keys(side.keys.as_plain())), True
     if columns or not side.has_values or side.is_table or converts or side.checks_keys:
-        read = RowDecoder(side, shape, ordered, not_in_values, needs_key=side.is_table and not keeps)
-        stream = batches(stream, read, shape.type, is_by_row=True)
+        read = RowDecoder(side, schema, ordered, not_in_values, needs_key=side.is_table and not keeps)
+        stream = batches(stream, read, schema.type, is_by_row=True)
     if side.is_table and not keeps:
         app.program.declare_input(source.name, is_table=True)
         stream = stream.filter(
             StreamExpression("has a key", lambda rows: [row is not _NO_KEY for row in rows])
         )
     if converts:
-        stream, moves = stream.process(key_converter(side.keys, side.keys.as_plain()), value=shape.type), True
+        stream = stream.process(key_converter(side.keys, side.keys.as_plain()), value=schema.type)
+        moves = True
     if moves and partitions is not None:
         stream = stream.repartition(partitions)
     of: Any = stream
@@ -252,7 +253,7 @@ def flow_of(
         if not (converts or rewrites_keys):
             app.program.declare_input(source.name, store=store)
     keys = frozenset([key or side.key or ""] if side.is_keyed else ())
-    return RowFlow(of, shape, side.is_table, keys, None if moves else source.partitions)
+    return RowFlow(of, schema, side.is_table, keys, None if moves else source.partitions)
 
 
 def count_tombstones(flow: RowFlow, sides: Sequence[QuerySource]) -> None:
@@ -299,7 +300,7 @@ class RowDecoder:
     def __init__(
         self,
         side: QuerySource,
-        shape: RowSchema,
+        schema: RowSchema,
         columns: Mapping[str, str],
         not_in_values: Sequence[str],
         needs_key: bool,
@@ -308,21 +309,21 @@ class RowDecoder:
 
         Args:
             side: The source.
-            shape: The shape of the rows.
+            schema: The schema of the rows.
             columns: Maps the query's name for each column to its name in the source.
             not_in_values: The columns that are stored outside the record value.
             needs_key: Whether records without a key are marked to be dropped.
         """
         source, names = side.source, list(columns.values())
         self.__name__ = f"{', '.join(names) or 'records'} of {source.name}"
-        self._side, self._shape, self._names, self._needs_key = side, shape, names, needs_key
-        self._not_in_values = {columns[name]: shape.fields[name] for name in not_in_values}
+        self._side, self._schema, self._names, self._needs_key = side, schema, names, needs_key
+        self._not_in_values = {columns[name]: schema.fields[name] for name in not_in_values}
         fields = [name for name in names if name not in self._not_in_values]
         is_simple = all(map(can_be_field, fields)) and (
             not source.is_declared or all(source.columns[name].name in _JSON_NATIVE for name in fields)
         )
-        self._format = source.rows_as(shape.type, fields) if fields and is_simple else None
-        self._kinds = {shape.type, type(None)} if side.has_values else {shape.type}
+        self._format = source.rows_as(schema.type, fields) if fields and is_simple else None
+        self._kinds = {schema.type, type(None)} if side.has_values else {schema.type}
 
     def __call__(self, batch: Batch) -> list[Any]:
         rows = self._directly(batch)
@@ -350,7 +351,7 @@ class RowDecoder:
             report_nulls(what, len(rows), keys[rows[0]], _position(batch, rows[0]))
 
     def _columns(self, rows: list[Any]) -> Block:
-        fields = zip(self._names, self._shape.fields.values(), strict=True)
+        fields = zip(self._names, self._schema.fields.values(), strict=True)
         return {name: [getattr(row, field, None) for row in rows] for name, field in fields}
 
     def _directly(self, batch: Batch) -> list[Any] | None:
@@ -372,7 +373,7 @@ class RowDecoder:
         return rows
 
     def _by_column(self, batch: Batch) -> list[Any]:
-        values, make = batch.records, self._shape.type
+        values, make = batch.records, self._schema.type
         block = self._side.source.columns_of(batch, self._names)
         columns = [block[name] for name in self._names]
         rows = list(map(make, *columns)) if columns else [make() for _ in values]

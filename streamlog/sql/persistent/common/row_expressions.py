@@ -1,6 +1,6 @@
 """Compile SQL expressions to `streams` expressions, usable wherever `col.price * col.ms` is.
 
-    clicks.page, ms / 1000  -->  Shape: page is f0, ms is f1  -->  lambda rows: [... r.f1 ... for r in rows]
+    clicks.page, ms / 1000  -->  RowSchema: page is f0, ms is f1  -->  lambda rows: [... r.f1 ... for r in rows]
 
 A row is an object with one field for each column that the query uses. A record without a value is None and
 evaluates to None. Declared columns hold values of known types, so an expression over them is compiled once.
@@ -100,18 +100,18 @@ def _type(type: SqlType) -> Any:
 
 
 class RowExpressions:
-    """Compiles the expressions of a query for rows of one shape."""
+    """Compiles the expressions of a query for rows of one schema."""
 
     def __init__(
         self,
         text: str,
         expressions: ExpressionEvaluator,
-        shape: RowSchema,
+        schema: RowSchema,
         parameters: Parameters,
         semantics: Semantics,
     ) -> None:
         self.semantics = semantics
-        self._text, self._expressions, self._shape, self._parameters = text, expressions, shape, parameters
+        self._text, self._expressions, self._schema, self._parameters = text, expressions, schema, parameters
 
     def of(self, expression: syntax.Expression) -> StreamExpression:
         """Compile an expression for use with `streams` operators."""
@@ -143,7 +143,7 @@ class RowExpressions:
     def group_key(self, expressions: Sequence[syntax.Expression], drops_nulls: bool) -> StreamExpression:
         """Return `key` for grouping. Keys with undeclared booleans are serialized, because Python has True == 1."""
         key = self.key(expressions, drops_nulls)
-        if self._shape.unsure.isdisjoint(self._expressions.used(expressions)):
+        if self._schema.unsure.isdisjoint(self._expressions.used(expressions)):
             return key
 
         def compute(rows: list[Any]) -> list[Any]:
@@ -168,7 +168,7 @@ class RowExpressions:
         compute, type = self.compute(expression), self._expressions.check(expression).type
         if type.name == "DECIMAL" and type.scale is None:
             compute = _watched(compute, written(expression, self._parameters))
-        if not self._shape.unsure.isdisjoint(self._expressions.used([expression])):
+        if not self._schema.unsure.isdisjoint(self._expressions.used([expression])):
             if self.semantics.unquoted_undeclared_keys and type.name in (*TEMPORAL, "DECIMAL"):
                 return lambda rows: storable(_fitted(compute(rows), type))  # as for a declared column
             return lambda rows: _fitted(compute(rows), type)
@@ -180,18 +180,18 @@ class RowExpressions:
     def are_numbers(self, expression: syntax.Expression) -> bool:
         """Return whether the declared types guarantee that all results are numbers of the same type."""
         names, type = self._expressions.used([expression]), self._expressions.check(expression).type
-        if type.name == "DOUBLE" and any(self._shape.columns[name].name == "DECIMAL" for name in names):
+        if type.name == "DOUBLE" and any(self._schema.columns[name].name == "DECIMAL" for name in names):
             return False
-        return type.is_number and self._shape.unsure.isdisjoint(names)
+        return type.is_number and self._schema.unsure.isdisjoint(names)
 
     def compute(self, expression: syntax.Expression) -> Compute:
         """Return a function that evaluates an expression for a list of rows. A None row yields None."""
         names = self._expressions.used([expression])
         if not names:
             return lambda rows: list(self._expressions.compute(expression, {}, len(rows)))
-        if self._shape.unsure.isdisjoint(names):
+        if self._schema.unsure.isdisjoint(names):
             return _past_none(self._loop(expression))
-        fields = {name: _reader(self._shape.fields[name]) for name in names}
+        fields = {name: _reader(self._schema.fields[name]) for name in names}
 
         def inspected(rows: list[Any]) -> list[Any]:
             block: Block = {name: read(rows) for name, read in fields.items()}
@@ -201,11 +201,11 @@ class RowExpressions:
 
     def _loop(self, expression: syntax.Expression) -> Compute:
         """Compile a single loop for all batches, which is possible because the column types are known."""
-        shape = self._shape
+        schema = self._schema
         known = [
-            (source, ScopeColumn(called, f"r.{shape.fields[name]}", shape.columns[name]))
+            (source, ScopeColumn(called, f"r.{schema.fields[name]}", schema.columns[name]))
             for name, (source, called) in self._expressions.named.items()
-            if name in shape.fields
+            if name in schema.fields
         ]
         compiler = Compiler(Scope(self._text, known, self._parameters))
         loop = compiler.loop(["r"], compiler.compile(expression).source)

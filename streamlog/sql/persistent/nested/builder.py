@@ -105,9 +105,9 @@ class FlowBuilder:
         elif isinstance(relation, Group):
             arguments = [
                 argument
-                for name, fold in relation.folds.items()
+                for name, call in relation.calls.items()
                 if name in names
-                for argument in fold.arguments
+                for argument in call.arguments
             ]
             used = names_in(*relation.keys.values(), *arguments)
             if key in self.windowed:
@@ -187,7 +187,7 @@ class FlowBuilder:
         if is_processing_time(windows.inputs[0], windows.time) and isinstance(windows.time, syntax.Name):
             grace_ms = CLOCK_GRACE_MS if self._grace_ms is None else self._grace_ms
             return stateless_steps.in_processing_time(step, flow, windows.time, grace_ms), (0, 0)
-        known = range_of(windows.time, flow, step.expressions(flow.shape))
+        known = range_of(windows.time, flow, step.expressions(flow.schema))
         if known is None and (step.is_final or windows.window.kind == "SESSION"):
             message = (
                 f"{'EMIT FINAL' if step.is_final else 'SESSION'} requires windows of event time. Declare the column "
@@ -235,7 +235,7 @@ class FlowBuilder:
             return flow
         columns = [name for name in relation.inputs[0].columns if name in names]
         flow = stateless_steps.compact(self._step, flow, {*columns, *names_in(*calls.values())})
-        scope = self._step.expressions(flow.shape)
+        scope = self._step.expressions(flow.schema)
         until = closing(relation.partition_by, flow, scope)
         if relation.limit is None:
             result = over(self._named("over"), flow, calls, columns, until, relation.is_by_arrival)
@@ -259,8 +259,8 @@ class FlowBuilder:
 
     def _distinct(self, relation: Distinct, names: set[str]) -> RowFlow:
         flow = stateless_steps.compact(self._step, self._input(relation, ()), names)
-        keys = [syntax.Name(name) for name in flow.shape.columns]
-        until = closing(keys, flow, self._step.expressions(flow.shape))
+        keys = [syntax.Name(name) for name in flow.schema.columns]
+        until = closing(keys, flow, self._step.expressions(flow.schema))
         return _with_times_of(distinct(self._named("distinct"), flow, until), flow, keys)
 
     def _union(self, relation: Union, names: set[str]) -> RowFlow:

@@ -15,7 +15,7 @@ from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import TEMPORAL, SqlType
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.exact_aggregates import read_back
-from streamlog.sql.persistent.common.flows import GroupSpec, RowFlow, StepContext, shape_of
+from streamlog.sql.persistent.common.flows import GroupSpec, RowFlow, StepContext, schema_of
 from streamlog.sql.persistent.common.group_states import (
     GroupStates,
     is_decimal_average,
@@ -47,13 +47,13 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
     Raises:
         SqlError: An aggregate cannot retract the rows of a table, or the window is invalid.
     """
-    for fold in spec.folds if flow.is_table else ():
-        if message := retraction_error(fold):
-            raise step.error(fold.arguments[0], message)
-    rows, expressions, program = step.rows(flow.shape), step.expressions(flow.shape), flow.of.program
+    for call in spec.calls if flow.is_table else ():
+        if message := retraction_error(call):
+            raise step.error(call.arguments[0], message)
+    rows, expressions, program = step.rows(flow.schema), step.expressions(flow.schema), flow.of.program
 
     def is_unsure(some: Sequence[syntax.Expression]) -> bool:
-        return not flow.shape.unsure.isdisjoint(expressions.used(some))
+        return not flow.schema.unsure.isdisjoint(expressions.used(some))
 
     types = [expressions.check(key).type for key in spec.keys]
     stored = {
@@ -61,9 +61,9 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
         for number, key in enumerate(spec.keys)
         if types[number].name not in IN_KEYS or is_unsure([key])
     }
-    folds = [(fold, [expressions.check(argument).type for argument in fold.arguments]) for fold in spec.folds]
+    calls = [(call, [expressions.check(argument).type for argument in call.arguments]) for call in spec.calls]
     states = GroupStates(
-        rows, types, folds, spec.window, stored=stored, is_table=flow.is_table, is_standard=True
+        rows, types, calls, spec.window, stored=stored, is_table=flow.is_table, is_standard=True
     )
     windows, start = _windows(step, flow, spec, rows)
     spread = _spread(flow, spec)
@@ -84,19 +84,19 @@ def group(step: StepContext, flow: RowFlow, spec: GroupSpec) -> RowFlow:
     unsure = [f"group {number}" for number, key in enumerate(spec.keys) if is_unsure([key])]
     unsure += [
         f"aggregate {number}"
-        for number, fold in enumerate(spec.folds)
-        if is_decimal_average(fold) or (is_unsure(fold.arguments) and not fold.about.name.startswith("COUNT"))
+        for number, call in enumerate(spec.calls)
+        if is_decimal_average(call) or (is_unsure(call.arguments) and not call.about.name.startswith("COUNT"))
     ]
-    shape = shape_of(spec.columns, unsure)
-    results = _Results(states, shape, has_hidden_windows=start is not None)
+    schema = schema_of(spec.columns, unsure)
+    results = _Results(states, schema, has_hidden_windows=start is not None)
     node = program.add(
         Node("rows", [node], results.open, asks=[VALUES], passes=[OLDS, EACH], is_table=not is_final)
     )
     wrap = program.stream if is_final else program.table
     names = tuple(f"group {number}" for number in range(len(spec.keys)))
     return RowFlow(
-        wrap(node, table.key_format, program.format(shape.type, "value")),
-        shape,
+        wrap(node, table.key_format, program.format(schema.type, "value")),
+        schema,
         not is_final,
         key_columns=names if spec.window is None and set(names) <= spec.columns.keys() else (),
         spread=tuple(frozenset({name}) for name in names) if spread is None else spread,
@@ -171,8 +171,8 @@ def _windows(
 class _Results:
     """The step that converts the keys and states of groups to rows."""
 
-    def __init__(self, states: GroupStates, shape: RowSchema, has_hidden_windows: bool) -> None:
-        self._states, self._shape = states, shape
+    def __init__(self, states: GroupStates, schema: RowSchema, has_hidden_windows: bool) -> None:
+        self._states, self._schema = states, schema
         self._has_hidden_windows = has_hidden_windows
 
     def open(self, task: Task) -> Operate:
@@ -188,23 +188,23 @@ class _Results:
         keys = rows.keys
         if self._has_hidden_windows:
             keys = [(key or b"").rpartition(WINDOW_MARK)[0] for key in keys]
-        make = self._maker(self._states.key_columns(keys, self._shape.columns))
+        make = self._maker(self._states.key_columns(keys, self._schema.columns))
         return RowBatch(
             keys, make(rows.shown), None, rows.timestamps, rows.order, rows.olds and make(rows.olds)
         )
 
     def _maker(self, from_keys: Block) -> Callable[[list[Any]], list[Any]]:
         """Return a function that creates the rows for some states of the same groups."""
-        shape = self._shape
+        schema = self._schema
 
         def make(states: list[Any]) -> list[Any]:
-            found = self._states.state_columns(states, shape.columns)
-            for name in found:
-                if name.startswith("group") and name not in shape.unsure:
-                    found[name] = read_back(found[name], shape.columns[name])
-            found |= from_keys
-            columns = [found[name] for name in shape.columns]
-            made = list(map(shape.type, *columns)) if columns else [shape.type() for _ in states]
+            block = self._states.state_columns(states, schema.columns)
+            for name in block:
+                if name.startswith("group") and name not in schema.unsure:
+                    block[name] = read_back(block[name], schema.columns[name])
+            block |= from_keys
+            columns = [block[name] for name in schema.columns]
+            made = list(map(schema.type, *columns)) if columns else [schema.type() for _ in states]
             if has_none(states):
                 return [None if state is None else row for state, row in zip(states, made, strict=True)]
             return made

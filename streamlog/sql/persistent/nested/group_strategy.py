@@ -15,7 +15,7 @@ from streamlog.sql import syntax
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.columns.window_tables import BOUNDS, bound_offset_ms
 from streamlog.sql.functions.types import BIGINT
-from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.common.flows import GroupSpec, RowFlow, StepContext
 from streamlog.sql.persistent.nested.group_by import group
 from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, Group, Windows, names_in
@@ -35,16 +35,16 @@ def windows_of(relation: Group) -> Windows | None:
     if not isinstance(windows, Windows) or not bounds:
         return None
     keys = [key for name, key in relation.keys.items() if name not in bounds]
-    arguments = [argument for fold in relation.folds.values() for argument in fold.arguments]
+    arguments = [argument for call in relation.calls.values() for argument in call.arguments]
     if not names_in(*keys, *arguments).isdisjoint(WINDOW_TYPES):
         return None
-    is_same = set(map(shape, keys)) == set(map(shape, windows.partition_by))
+    is_same = set(map(fingerprint, keys)) == set(map(fingerprint, windows.partition_by))
     return windows if is_same or windows.window.kind != "SESSION" else None
 
 
 def grouped(step: StepContext, relation: Group, flow: RowFlow, names: Collection[str]) -> RowFlow:
     """Aggregate a flow, and return the named columns."""
-    scope = step.expressions(flow.shape)
+    scope = step.expressions(flow.schema)
     until = closing(list(relation.keys.values()), flow, scope)
     window = None
     if until is not None and not flow.is_table:
@@ -52,7 +52,7 @@ def grouped(step: StepContext, relation: Group, flow: RowFlow, names: Collection
         assert known is not None
         flow = retimed(step, flow, until.expression, known, known[1])
         window, until = syntax.Window("TUMBLING", 1, grace_ms=flow.grace_ms), None
-    spec = GroupSpec(node=relation.node, keys=(), folds=(), columns={}, window=window, until=until)
+    spec = GroupSpec(node=relation.node, keys=(), calls=(), columns={}, window=window, until=until)
     result = _aggregated(step, relation, flow, spec, {}, names)
     keys = {name: key.name for name, key in relation.keys.items() if isinstance(key, syntax.Name)}
     times = {name: flow.times[key] for name, key in keys.items() if key in flow.bounds}
@@ -74,7 +74,7 @@ def grouped_by_window(
         if offset_ms := bound_offset_ms(bound, window):
             value = syntax.Binary("+", value, syntax.Literal(offset_ms))
         values[name] = syntax.Call("FROM_UNIXTIME", (value,)) if bound in BOUNDS else value
-    spec = GroupSpec(node=relation.node, keys=(), folds=(), columns={}, window=window)
+    spec = GroupSpec(node=relation.node, keys=(), calls=(), columns={}, window=window)
     result = _aggregated(step, relation, flow, spec, values, names)
     times = {}
     for name, bound in bounds.items() if window.kind != "SESSION" else ():
@@ -95,9 +95,9 @@ def _aggregated(
 ) -> RowFlow:
     """Add the keys and aggregates to `spec` and run it. `bounds` computes the keys that are window bounds."""
     keys = [name for name in relation.keys if name not in bounds]
-    folds = [name for name in relation.folds if name in names]
+    calls = [name for name in relation.calls if name in names]
     copies = {name: f"group {number}" for number, name in enumerate(keys)}
-    copies |= {name: f"aggregate {number}" for number, name in enumerate(folds)}
+    copies |= {name: f"aggregate {number}" for number, name in enumerate(calls)}
     columns = {own: relation.columns[name] for name, own in copies.items() if name in names}
     values = {name: syntax.Name(own) for name, own in copies.items()} | dict(bounds)
     used = names_in(*(bounds[name] for name in bounds if name in names))
@@ -105,7 +105,7 @@ def _aggregated(
     spec = replace(
         spec,
         keys=tuple(relation.keys[name] for name in keys),
-        folds=tuple(relation.folds[name] for name in folds),
+        calls=tuple(relation.calls[name] for name in calls),
         columns=columns,
     )
     copies |= {name: bound.name for name, bound in bounds.items() if isinstance(bound, syntax.Name)}

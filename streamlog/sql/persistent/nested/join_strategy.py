@@ -45,10 +45,10 @@ def joined(
         left, right, kind, tables = right, left, MIRRORED_KINDS[kind], tables[::-1]
     table = None if left.is_table else tables[1]
     used = {*names, *names_in(*relation.conditions)}
-    left = compact(step, left, used.intersection(left.shape.columns))
+    left = compact(step, left, used.intersection(left.schema.columns))
     if table is None:  # A projection of a table would need a store of its own.
-        right = compact(step, right, used.intersection(right.shape.columns))
-    scope = step.expressions(left.shape, right.shape)
+        right = compact(step, right, used.intersection(right.schema.columns))
+    scope = step.expressions(left.schema, right.schema)
     equalities, mismatched = _equalities(relation.conditions, left, right, scope, step.semantics, table)
     if len(equalities) < (1 if table is None else len(right.key_columns)):
         equalities += [_converted(step, equality, scope, table is not None) for equality in mismatched]
@@ -97,7 +97,7 @@ def _equalities(
             continue
         for first, second in ((condition.left, condition.right), (condition.right, condition.left)):
             own, other = names_in(first), names_in(second)
-            if own and other and own <= left.shape.columns.keys() and other <= right.shape.columns.keys():
+            if own and other and own <= left.schema.columns.keys() and other <= right.schema.columns.keys():
                 topic = table.side.source.name if table and other <= set(right.key_columns) else None
                 is_key = have_equal_keys(scope.check(first).type, scope.check(second).type, semantics, topic)
                 (equalities if is_key else mismatched).append((condition, first, second))

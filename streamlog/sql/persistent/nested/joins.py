@@ -16,7 +16,7 @@ from streamlog.config.durations import format_duration
 from streamlog.sql import syntax
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.catalogue.keys import NULL_KEY
-from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext, shape_of
+from streamlog.sql.persistent.common.flows import ExpiryTime, JoinSpec, RowFlow, StepContext, schema_of
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.stored_rows import RowFormat, key_of, lifetime_of, row_loop
 from streamlog.sql.typedefs import RowStruct
@@ -39,21 +39,20 @@ _SIDES: Final = ("left", "right")
 def join(step: StepContext, left: RowFlow, right: RowFlow, spec: JoinSpec) -> RowFlow:
     """Add the steps of a join, and return its result."""
     program, flows = left.of.program, (left, right)
-    shape = _shape(flows, spec.columns)
-    joiner = _pairwise(spec.kind, _pair_loop(flows, shape, _EMITS_UNMATCHED[spec.kind]))
+    schema = _schema(flows, spec.columns)
+    joiner = _pairwise(spec.kind, _pair_loop(flows, schema, _EMITS_UNMATCHED[spec.kind]))
     condition = None if spec.condition is None else _condition(step, flows, spec.condition)
-    keys, format = program.key_format(None), program.format(shape.type, "value")
+    keys, format = program.key_format(None), program.format(schema.type, "value")
     spread = _spread(spec) if spec.kind == "INNER" else None
     if spec.is_lookup:
         stream = program.stream(_by_key(step, left, spec, 0).node, keys, left.of.value_format)
         word = "join" if spec.kind == "INNER" else "left_join"
-        return RowFlow(
-            join_table(stream, word, right.table, joiner, shape.type, condition), shape, False, spread=spread
-        )
+        matched = join_table(stream, word, right.table, joiner, schema.type, condition)
+        return RowFlow(matched, schema, False, spread=spread)
     detail = f"{joiner}{'' if condition is None else f', where {condition}'}"
     if not left.is_table and not right.is_table and (spec.kind == "INNER" or spec.span_ms is not None):
         node = _join_streams(step, flows, spec, joiner, condition, detail)
-        return RowFlow(program.stream(node, keys, format), shape, False, spread=spread)
+        return RowFlow(program.stream(node, keys, format), schema, False, spread=spread)
     untils = spec.left_until, spec.right_until
     inputs = [
         GroupInput(
@@ -66,7 +65,7 @@ def join(step: StepContext, left: RowFlow, right: RowFlow, spec: JoinSpec) -> Ro
     node = join_changes(
         inputs, joiner, condition, _EMITS_UNMATCHED[spec.kind], step.name, detail, spec.new_search
     )
-    return RowFlow(program.table(node, keys, format), shape, True, spread=spread)
+    return RowFlow(program.table(node, keys, format), schema, True, spread=spread)
 
 
 def _join_streams(
@@ -139,9 +138,9 @@ def _by_key(
     """Repartition one side by its join key. Rows with a NULL key get `null_key` if the result includes them."""
     is_kept = _EMITS_UNMATCHED[spec.kind][side]
     expressions = spec.right_keys if side else spec.left_keys
-    key = key_of(step, flow.shape, expressions, is_of_join=True, null_key=null_key if is_kept else None)
+    key = key_of(step, flow.schema, expressions, is_of_join=True, null_key=null_key if is_kept else None)
     grouping = GroupingRule(key, keeps_ungrouped=is_kept)
-    return regrouped(flow.of, grouping, RowFormat(flow.shape), f"{step.name}-{_SIDES[side]}")
+    return regrouped(flow.of, grouping, RowFormat(flow.schema), f"{step.name}-{_SIDES[side]}")
 
 
 def _spread(spec: JoinSpec) -> tuple[frozenset[str], ...] | None:
@@ -152,26 +151,26 @@ def _spread(spec: JoinSpec) -> tuple[frozenset[str], ...] | None:
     return tuple(parts) if all(parts) else None
 
 
-def _shape(flows: Sequence[RowFlow], names: Sequence[str]) -> RowSchema:
-    types = {name: type for flow in flows for name, type in flow.shape.columns.items()}
-    return shape_of({name: types[name] for name in names}, flows[0].shape.unsure | flows[1].shape.unsure)
+def _schema(flows: Sequence[RowFlow], names: Sequence[str]) -> RowSchema:
+    types = {name: type for flow in flows for name, type in flow.schema.columns.items()}
+    return schema_of({name: types[name] for name in names}, flows[0].schema.unsure | flows[1].schema.unsure)
 
 
 def _pair_loop(
-    flows: Sequence[RowFlow], shape: RowSchema, emits_unmatched: tuple[bool, bool] = (False, False)
+    flows: Sequence[RowFlow], schema: RowSchema, emits_unmatched: tuple[bool, bool] = (False, False)
 ) -> Callable[..., list[RowStruct]]:
     """Compile a function that merges two lists of rows. A row can be None if the other side's is unmatched."""
     sources = {
         name: f"None if {row} is None else {row}.{field}" if can_be_missing else f"{row}.{field}"
         for flow, row, can_be_missing in zip(flows, "ab", emits_unmatched[::-1], strict=True)
-        for name, field in flow.shape.fields.items()
+        for name, field in flow.schema.fields.items()
     }
-    return row_loop(shape, sources, "a", "b")
+    return row_loop(schema, sources, "a", "b")
 
 
 def _condition(step: StepContext, flows: Sequence[RowFlow], condition: syntax.Expression) -> ValueJoiner:
-    shape = _shape(flows, step.expressions(*(flow.shape for flow in flows)).used([condition]))
-    merged, compute = _pair_loop(flows, shape), step.rows(shape).compute(condition)
+    schema = _schema(flows, step.expressions(*(flow.schema for flow in flows)).used([condition]))
+    merged, compute = _pair_loop(flows, schema), step.rows(schema).compute(condition)
     return _pairwise(
         written(condition, step.parameters), lambda *rows: [value is True for value in compute(merged(*rows))]
     )

@@ -18,7 +18,7 @@ from streamlog.sql.columns import window_functions
 from streamlog.sql.formats.column_decoders import conformed
 from streamlog.sql.functions.types import widened
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.persistent.common.flows import ExpiryTime, RowFlow, StepContext, shape_of
+from streamlog.sql.persistent.common.flows import ExpiryTime, RowFlow, StepContext, schema_of
 from streamlog.sql.persistent.common.row_expressions import RowSchema
 from streamlog.sql.persistent.nested.over_functions import function_of
 from streamlog.sql.persistent.nested.stored_rows import (
@@ -55,7 +55,7 @@ def over(
             name: call if call.rows or call.span else replace(call, rows=(None, 0))
             for name, call in calls.items()
         }
-    functions = SqlOverFunctions(step, flow.shape, calls, columns)
+    functions = SqlOverFunctions(step, flow.schema, calls, columns)
     rows, lifetime = partitioned(step, flow, first.partition_by), lifetime_of(step, flow, until)
     is_causal = all(function.is_causal for function in functions.all)
     if is_by_arrival and not is_causal:
@@ -73,26 +73,26 @@ def over(
     detail = ", ".join(written(call, step.parameters) for call in calls.values())
     node = operators.over(rows, functions, step.name, detail, lifetime, is_stream)
     wrap = program.stream if is_stream else program.table
-    of = wrap(node, program.key_format(None), program.format(functions.shape.type, "value"))
-    return RowFlow(of, functions.shape, not is_stream, spread=spread_of(flow, first.partition_by))
+    of = wrap(node, program.key_format(None), program.format(functions.schema.type, "value"))
+    return RowFlow(of, functions.schema, not is_stream, spread=spread_of(flow, first.partition_by))
 
 
 class SqlOverFunctions:
     """The window functions of one step. Their arguments are computed for all parts of a batch together."""
 
     def __init__(
-        self, step: StepContext, shape: RowSchema, calls: Mapping[str, syntax.Over], columns: Sequence[str]
+        self, step: StepContext, schema: RowSchema, calls: Mapping[str, syntax.Over], columns: Sequence[str]
     ) -> None:
-        scope, order_by = step.expressions(shape), next(iter(calls.values())).order_by
+        scope, order_by = step.expressions(schema), next(iter(calls.values())).order_by
         types = {name: scope.check(call).type for name, call in calls.items()}
         unsure = [
-            name for name, call in calls.items() if not shape.unsure.isdisjoint(scope.used(call.arguments))
+            name for name, call in calls.items() if not schema.unsure.isdisjoint(scope.used(call.arguments))
         ]
-        self.all = [function_of(step, shape, call) for call in calls.values()]
-        self.shape = shape_of(
-            {name: shape.columns[name] for name in columns} | types, shape.unsure.union(unsure)
+        self.all = [function_of(step, schema, call) for call in calls.values()]
+        self.schema = schema_of(
+            {name: schema.columns[name] for name in columns} | types, schema.unsure.union(unsure)
         )
-        self.order = order_of(step, shape, order_by)
+        self.order = order_of(step, schema, order_by)
         before, after = (
             None if None in reaches else max(reaches)
             for reaches in zip(*(function.reach for function in self.all), strict=True)
@@ -100,10 +100,10 @@ class SqlOverFunctions:
         self.reach = before, after
         self._types = [None if name in unsure else type for name, type in types.items()]
         has_offsets = any(call.span is not None for call in calls.values())
-        self._positions = step.rows(shape).compute(order_by[0].expression) if has_offsets else None
+        self._positions = step.rows(schema).compute(order_by[0].expression) if has_offsets else None
         variables = {name: f"v{number}" for number, name in enumerate(calls)}
-        sources = {name: f"r.{field}" for name, field in shape.fields.items()} | variables
-        self._build = row_loop(self.shape, sources, "r", *variables.values())
+        sources = {name: f"r.{field}" for name, field in schema.fields.items()} | variables
+        self._build = row_loop(self.schema, sources, "r", *variables.values())
 
     def results(self, parts: list[GroupSlice]) -> list[RowStruct]:
         """Return the result row for each wanted row of each part."""

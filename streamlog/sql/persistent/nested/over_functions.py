@@ -49,10 +49,10 @@ class OverFunction:
         span_ms: If results depend only on a range of ORDER BY values, how far back that reaches.
     """
 
-    def __init__(self, step: StepContext, shape: RowSchema, call: syntax.Over) -> None:
-        self._call = call = with_common_type(call, lambda part: step.expressions(shape).check(part).type)
+    def __init__(self, step: StepContext, schema: RowSchema, call: syntax.Over) -> None:
+        self._call = call = with_common_type(call, lambda part: step.expressions(schema).check(part).type)
         given = [argument for argument in call.arguments if not isinstance(argument, syntax.Star)]
-        self._computes = [step.rows(shape).compute(argument) for argument in given]
+        self._computes = [step.rows(schema).compute(argument) for argument in given]
         self.reach: tuple[int | None, int | None] = None, None
         self.is_causal = call.name in ("ROW_NUMBER", "RANK", "DENSE_RANK")
         self.uses_peers = call.name in ("RANK", "DENSE_RANK", "PERCENT_RANK")
@@ -60,9 +60,9 @@ class OverFunction:
         if call.name == "ROW_NUMBER":
             self.reach = None, 0
         elif call.name == "NTILE":
-            _integer(step, shape, call, 0, least=1)
+            _integer(step, schema, call, 0, least=1)
         elif call.name in ("LAG", "LEAD"):
-            offset = 1 if len(given) < 2 else _integer(step, shape, call, 1)
+            offset = 1 if len(given) < 2 else _integer(step, schema, call, 1)
             back = offset if call.name == "LAG" else -offset
             self.reach, self.is_causal = (max(0, back), max(0, -back)), back >= 0
 
@@ -87,12 +87,12 @@ class OverFunction:
 
 
 def _integer(
-    step: StepContext, shape: RowSchema, call: syntax.Over, index: int, least: int | None = None
+    step: StepContext, schema: RowSchema, call: syntax.Over, index: int, least: int | None = None
 ) -> int:
     """Return an argument that must be a constant integer, or raise SqlError."""
     argument = call.arguments[index]
-    is_constant = not step.expressions(shape).used([argument])
-    value = step.rows(shape).compute(argument)([None])[0] if is_constant else None
+    is_constant = not step.expressions(schema).used([argument])
+    value = step.rows(schema).compute(argument)([None])[0] if is_constant else None
     if type(value) is not int or (least is not None and value < least):
         kind = "an integer" if least is None else "a positive integer"
         raise step.error(argument, f"this argument of {call.name} must be {kind}, such as 2")
@@ -119,8 +119,8 @@ class _End(Aggregate):
 class FrameFunction(OverFunction):
     """An aggregate, FIRST_VALUE or LAST_VALUE over a frame. Its summary is the aggregate's state."""
 
-    def __init__(self, step: StepContext, shape: RowSchema, call: syntax.Over) -> None:
-        super().__init__(step, shape, call)
+    def __init__(self, step: StepContext, schema: RowSchema, call: syntax.Over) -> None:
+        super().__init__(step, schema, call)
         low, high = call.rows or call.span or (None, 0)
         self._is_cumulative = low is None
         self.is_causal, self.uses_peers = high is not None and high <= 0, call.rows is None
@@ -139,11 +139,11 @@ class FrameFunction(OverFunction):
         if call.name in ("FIRST_VALUE", "LAST_VALUE"):
             self._aggregate: Aggregate = _End(0 if call.name == "FIRST_VALUE" else -1)
         else:
-            self._aggregate = self._planned(step, shape)
+            self._aggregate = self._planned(step, schema)
         self._keeps_nulls = isinstance(self._aggregate, (_End, WithNulls))
 
-    def _planned(self, step: StepContext, shape: RowSchema) -> Aggregate:
-        call, scope = self._call, step.expressions(shape)
+    def _planned(self, step: StepContext, schema: RowSchema) -> Aggregate:
+        call, scope = self._call, step.expressions(schema)
         about = AGGREGATES[call.name] if self._computes else COUNT_ROWS
         constants = []
         for literal in call.arguments[about.columns :] if self._computes else ():
@@ -227,6 +227,6 @@ class FrameFunction(OverFunction):
         return self._aggregate.join(state, self._aggregate.gather(values)) if values else state
 
 
-def function_of(step: StepContext, shape: RowSchema, call: syntax.Over) -> OverFunction:
+def function_of(step: StepContext, schema: RowSchema, call: syntax.Over) -> OverFunction:
     """Plan a window function, or raise SqlError if its arguments are invalid."""
-    return (OverFunction if call.name in FUNCTIONS else FrameFunction)(step, shape, call)
+    return (OverFunction if call.name in FUNCTIONS else FrameFunction)(step, schema, call)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import STRING, SqlType
-from streamlog.sql.parsing.tree_transforms import parts_of, shape, with_counts
+from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of, with_counts
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.flows import RowFlow, StepContext, updating
 from streamlog.sql.persistent.common.inputs import QuerySource
@@ -112,8 +112,8 @@ class NestedQuery:
 
     def _key_columns(self, flow: RowFlow) -> list[str]:
         keys = [*map(syntax.Name, flow.key_columns)] if flow.is_table else self._partition_by
-        by_shape = {shape(value): name for name, value in reversed(self._values.items())}
-        names = [by_shape.get(shape(key), "") for key in keys]
+        by_fingerprint = {fingerprint(value): name for name, value in reversed(self._values.items())}
+        names = [by_fingerprint.get(fingerprint(key), "") for key in keys]
         return names if all(names) and len(set(names)) == len(names) else []
 
     @property
@@ -164,7 +164,7 @@ class NestedQuery:
         )
         if target.kind == "TABLE":
             flow = updating(flow)
-        rows, parameters = self._step.rows(flow.shape), self._step.parameters
+        rows, parameters = self._step.rows(flow.schema), self._step.parameters
         values = dict(zip(target.order if inserts else self.names, self._values.values(), strict=True))
         stream = flow.table.to_stream() if flow.is_table else flow.stream
         encodes_keys = bool(target.keys.columns) and not flow.is_table

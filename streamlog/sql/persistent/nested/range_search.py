@@ -59,9 +59,9 @@ def range_search(
     step: StepContext, flows: Sequence[RowFlow], conditions: Sequence[syntax.Expression]
 ) -> NewSearch | None:
     """Return a function that creates the search for a side of a join, or None if no condition is a range."""
-    scope = step.expressions(*(flow.shape for flow in flows))
+    scope = step.expressions(*(flow.schema for flow in flows))
     repeatable = [condition for condition in conditions if volatile_call(condition) is None]
-    bounds = bounds_of(repeatable, scope, flows[1].shape.columns.__contains__)
+    bounds = bounds_of(repeatable, scope, flows[1].schema.columns.__contains__)
     if not bounds:
         return None
     by_side = bounds, [bound.mirrored() for bound in bounds]
@@ -70,7 +70,7 @@ def range_search(
 
 
 def _operands(step: StepContext, flow: RowFlow, bounds: Sequence[Bound]) -> _Operands:
-    computes = {str(id(bound.left)): step.rows(flow.shape).compute(bound.left) for bound in bounds}
+    computes = {str(id(bound.left)): step.rows(flow.schema).compute(bound.left) for bound in bounds}
     return lambda rows: {name: compute(rows) for name, compute in computes.items()}
 
 

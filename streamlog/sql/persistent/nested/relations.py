@@ -18,7 +18,7 @@ from streamlog.sql.columns.plan import WINDOW_COLUMNS, AggregateCall, Expression
 from streamlog.sql.columns.window_tables import BOUNDS
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import BIGINT, TIMESTAMP, SqlType
-from streamlog.sql.parsing.tree_transforms import changed, columns_in, shape
+from streamlog.sql.parsing.tree_transforms import changed, columns_in, fingerprint
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.volatility import volatile_call
 from streamlog.sql.typedefs import Fingerprint
@@ -132,7 +132,7 @@ class Windows(Relation, eq=False):
 
     @property
     def details(self) -> Hashable:
-        return shape(msgspec.structs.replace(self.window, time=None, partition_by=()))
+        return fingerprint(msgspec.structs.replace(self.window, time=None, partition_by=()))
 
 
 class Join(Relation, eq=False):
@@ -156,19 +156,19 @@ class Group(Relation, eq=False):
     """One row for each distinct combination of keys, with aggregates."""
 
     keys: Mapping[str, syntax.Expression]
-    folds: Mapping[str, AggregateCall]
+    calls: Mapping[str, AggregateCall]
 
     @property
     def expressions(self) -> Sequence[syntax.Expression]:
         return [
             *self.keys.values(),
-            *(argument for fold in self.folds.values() for argument in fold.arguments),
+            *(argument for call in self.calls.values() for argument in call.arguments),
         ]
 
     @property
     def details(self) -> Hashable:
-        folds = [(fold.about.name, len(fold.arguments), repr(fold.constants)) for fold in self.folds.values()]
-        return tuple(self.columns), tuple(folds)
+        calls = [(call.about.name, len(call.arguments), repr(call.constants)) for call in self.calls.values()]
+        return tuple(self.columns), tuple(calls)
 
 
 class Over(Relation, eq=False):
@@ -213,10 +213,10 @@ def signature(relation: Relation, known: dict[int, Fingerprint]) -> Fingerprint:
         known: Receives the signatures of the relation and of all that it is computed from, by `id()`.
     """
 
-    def exactly(node: syntax.Node) -> syntax.Node | None:  # `shape` would ignore the case of names.
+    def exactly(node: syntax.Node) -> syntax.Node | None:  # `fingerprint` would ignore the case of names.
         return syntax.Literal(("column", node.name)) if isinstance(node, syntax.Name) else None
 
-    expressions = shape(changed(tuple(relation.expressions), exactly))
+    expressions = fingerprint(changed(tuple(relation.expressions), exactly))
     inputs = [signature(child, known) for child in relation.inputs]
     known[id(relation)] = type(relation).__name__, relation.details, expressions, *inputs
     return known[id(relation)]
@@ -269,7 +269,7 @@ def with_calls(relation: Relation, calls: Mapping[str, syntax.Over], types: Colu
     def column(node: syntax.Node) -> syntax.Node | None:
         if not isinstance(node, syntax.Call) or node.arguments or volatile_call(node) is None:
             return None
-        name, _ = fixed.setdefault(shape(node), (f"{node.name}() of {next(iter(calls))}", node))
+        name, _ = fixed.setdefault(fingerprint(node), (f"{node.name}() of {next(iter(calls))}", node))
         return syntax.Name(name, at=node.at, width=node.width)
 
     calls = {name: changed(call, column) for name, call in calls.items()}

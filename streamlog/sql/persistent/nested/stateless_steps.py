@@ -20,7 +20,7 @@ from streamlog.sql.formats.event_time import milliseconds
 from streamlog.sql.functions.types import SqlType, needs_promotion, promoted, widened
 from streamlog.sql.parsing.sql_text import written
 from streamlog.sql.persistent.common.explode import ExplodedQuery, regrouped
-from streamlog.sql.persistent.common.flows import RowFlow, StepContext, shape_of, updating
+from streamlog.sql.persistent.common.flows import RowFlow, StepContext, schema_of, updating
 from streamlog.sql.persistent.common.row_expressions import Compute, RowSchema, StreamExpression, is_true
 from streamlog.sql.persistent.nested.relations import WINDOW, WINDOW_TYPES, is_clock, names_in
 from streamlog.sql.persistent.nested.time_ranges import Range, is_bound, range_of
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 def where(step: StepContext, flow: RowFlow, condition: syntax.Expression) -> RowFlow:
     """Keep the rows that satisfy a condition. A row of a table that stops satisfying it is deleted."""
-    return replace(flow, of=flow.of.filter(is_true(step.rows(flow.shape).of(condition))))
+    return replace(flow, of=flow.of.filter(is_true(step.rows(flow.schema).of(condition))))
 
 
 def _with_names(flow: RowFlow, names: Mapping[str, str]) -> RowFlow:
@@ -60,29 +60,29 @@ def _with_names(flow: RowFlow, names: Mapping[str, str]) -> RowFlow:
 
 def relabelled(flow: RowFlow, names: Mapping[str, str]) -> RowFlow:
     """Rename columns, and omit those that `names` does not map a new name to, without touching the rows."""
-    old, shape = flow.shape, copy(flow.shape)
+    old, schema = flow.schema, copy(flow.schema)
     present = {name: own for name, own in names.items() if own in old.columns}
-    shape.columns = {name: old.columns[own] for name, own in present.items()}
-    shape.fields = {name: old.fields[own] for name, own in present.items()}
-    shape.unsure = frozenset(name for name, own in present.items() if own in old.unsure)
-    return replace(_with_names(flow, names), shape=shape)
+    schema.columns = {name: old.columns[own] for name, own in present.items()}
+    schema.fields = {name: old.fields[own] for name, own in present.items()}
+    schema.unsure = frozenset(name for name, own in present.items() if own in old.unsure)
+    return replace(_with_names(flow, names), schema=schema)
 
 
 def compact(step: StepContext, flow: RowFlow, names: Collection[str]) -> RowFlow:
     """Return a flow whose rows have a field for each of the named columns, and no others."""
-    by_field = {field: name for name, field in flow.shape.fields.items() if name in names}
-    fields = flow.shape.type.__struct_fields__
+    by_field = {field: name for name, field in flow.schema.fields.items() if name in names}
+    fields = flow.schema.type.__struct_fields__
     if len(by_field) == len(names) == len(fields):
         kept = relabelled(flow, {by_field[field]: by_field[field] for field in fields})
-        return replace(flow, shape=kept.shape)
-    columns = {name: type for name, type in flow.shape.columns.items() if name in names}
+        return replace(flow, schema=kept.schema)
+    columns = {name: type for name, type in flow.schema.columns.items() if name in names}
     values = {name: syntax.Name(name) for name in columns}
-    shape = shape_of(columns, flow.shape.unsure)
-    return replace(flow, of=_mapped(step, flow, shape, values), shape=shape)
+    schema = schema_of(columns, flow.schema.unsure)
+    return replace(flow, of=_mapped(step, flow, schema, values), schema=schema)
 
 
 def _computes(
-    step: StepContext, source: RowSchema, shape: RowSchema, values: Mapping[str, syntax.Expression]
+    step: StepContext, source: RowSchema, schema: RowSchema, values: Mapping[str, syntax.Expression]
 ) -> list[Compute]:
     """Compile each column so that its values have exactly its type, which stores rely on to decode them."""
     rows = step.rows(source)
@@ -94,7 +94,7 @@ def _computes(
             return lambda some: compute(some[:1]) * len(some)
         is_name = isinstance(value, syntax.Name)
         is_other = isinstance(value, syntax.Name) and source.columns[value.name] != type
-        if name not in shape.unsure and (
+        if name not in schema.unsure and (
             (is_other and type.is_number) or (not is_name and type.name == "DOUBLE")
         ):
             return lambda some: list(conformed(compute(some), widened(type)))
@@ -102,32 +102,32 @@ def _computes(
             return lambda some: [promoted(item, type) for item in compute(some)]
         return compute
 
-    return [compiled(name, type) for name, type in shape.columns.items()]
+    return [compiled(name, type) for name, type in schema.columns.items()]
 
 
-def _rows(shape: RowSchema, columns: Sequence[Column], count: int) -> list[Any]:
-    return list(map(shape.type, *columns)) if columns else [shape.type()] * count
+def _rows(schema: RowSchema, columns: Sequence[Column], count: int) -> list[Any]:
+    return list(map(schema.type, *columns)) if columns else [schema.type()] * count
 
 
 def _mapped(
-    step: StepContext, flow: RowFlow, shape: RowSchema, values: Mapping[str, syntax.Expression]
+    step: StepContext, flow: RowFlow, schema: RowSchema, values: Mapping[str, syntax.Expression]
 ) -> StreamOrTable:
-    computes = _computes(step, flow.shape, shape, values)
-    text = ", ".join(written(values[name], step.parameters) for name in shape.columns) or "no columns"
+    computes = _computes(step, flow.schema, schema, values)
+    text = ", ".join(written(values[name], step.parameters) for name in schema.columns) or "no columns"
     select = StreamExpression(
-        text, lambda some: _rows(shape, [compute(some) for compute in computes], len(some))
+        text, lambda some: _rows(schema, [compute(some) for compute in computes], len(some))
     )
-    return flow.of.map(select, value=shape.type)
+    return flow.of.map(select, value=schema.type)
 
 
 def _exploded(
     step: StepContext,
     flow: RowFlow,
-    shape: RowSchema,
+    schema: RowSchema,
     values: Mapping[str, syntax.Expression],
     cubes: Mapping[str, bool],
 ) -> AnyStream:
-    rows, expressions = step.rows(flow.shape), [values[name] for name in shape.columns]
+    rows, expressions = step.rows(flow.schema), [values[name] for name in schema.columns]
     computes = [rows.compute(expression) for expression in expressions]
     explosion = ExplodedQuery(
         syntax.Query((), syntax.TableReference("")), {id(values[name]): cubes[name] for name in cubes}
@@ -135,10 +135,10 @@ def _exploded(
 
     def explode(some: list[Any]) -> list[Any]:
         columns, sizes = explosion.rows(expressions, [compute(some) for compute in computes], len(some))
-        return regrouped(_rows(shape, columns, sum(sizes)), sizes)
+        return regrouped(_rows(schema, columns, sum(sizes)), sizes)
 
     text = ", ".join(written(expression, step.parameters) for expression in expressions)
-    return flow.stream.flat_map(StreamExpression(text, explode), value=shape.type)
+    return flow.stream.flat_map(StreamExpression(text, explode), value=schema.type)
 
 
 def project(
@@ -161,15 +161,15 @@ def project(
     """
     if columns.keys() <= copies.keys():
         return relabelled(flow, copies)
-    unsure = [name for name in columns if not flow.shape.unsure.isdisjoint(names_in(values[name]))]
-    shape, scope = shape_of(columns, unsure), step.expressions(flow.shape)
+    unsure = [name for name in columns if not flow.schema.unsure.isdisjoint(names_in(values[name]))]
+    schema, scope = schema_of(columns, unsure), step.expressions(flow.schema)
     result = _with_names(flow, copies)
     plain = [name for name in columns if name not in cubes]
     ranges = {name: range_of(values[name], flow, scope) for name in plain}
     return replace(
         result,
-        of=_exploded(step, flow, shape, values, cubes) if cubes else _mapped(step, flow, shape, values),
-        shape=shape,
+        of=_exploded(step, flow, schema, values, cubes) if cubes else _mapped(step, flow, schema, values),
+        schema=schema,
         times={
             **result.times,
             **{name: time_range for name, time_range in ranges.items() if time_range is not None},
@@ -189,8 +189,10 @@ def _timed_step(
     change: Callable[[RowBatch, list[Any]], RowBatch],
 ) -> Node:
     """Add a step that gets the rows of a stream together with the milliseconds of an expression."""
-    is_timestamp = range_of(time, flow, step.expressions(flow.shape)) == (0, 0) and not flow.has_missing_times
-    column = ColumnFunction(step.rows(flow.shape).of(time), kind)
+    is_timestamp = (
+        range_of(time, flow, step.expressions(flow.schema)) == (0, 0) and not flow.has_missing_times
+    )
+    column = ColumnFunction(step.rows(flow.schema).of(time), kind)
 
     def open(task: Task) -> Operate:
         def operate(rows: RowBatch) -> RowBatch:
@@ -244,10 +246,10 @@ def with_windows(
 ) -> RowFlow:
     """Repeat each row of a stream for each of its tumbling or hopping windows, and return the named columns."""
     own = {
-        name: type for name, type in flow.shape.columns.items() if name in names and name not in WINDOW_TYPES
+        name: type for name, type in flow.schema.columns.items() if name in names and name not in WINDOW_TYPES
     }
     bounds = {name: type for name, type in WINDOW_TYPES.items() if name in names}
-    shape, rows_of = shape_of(own | bounds, flow.shape.unsure), step.rows(flow.shape)
+    schema, rows_of = schema_of(own | bounds, flow.schema.unsure), step.rows(flow.schema)
     computes = [rows_of.compute(syntax.Name(name)) for name in own]
 
     def assign(rows: RowBatch, times: list[Any]) -> RowBatch:
@@ -255,18 +257,18 @@ def with_windows(
         rows = rows if indexes is None else rows.at(indexes)
         columns = [compute(rows.shown) for compute in computes]
         columns += [bound_column(name.removeprefix(WINDOW), starts, window) for name in bounds]
-        return rows.with_values(_rows(shape, columns, len(starts)))
+        return rows.with_values(_rows(schema, columns, len(starts)))
 
     of, kind = flow.of, f"{window.kind.lower()} {window.size_ms}/{window.advance_ms or window.size_ms} ms"
     node = _timed_step(step, flow, kind, time, assign)
-    stream = of.program.stream(node, of.key_format, of.program.format(shape.type, "value"), of.is_moved)
-    known = range_of(time, flow, step.expressions(flow.shape))
+    stream = of.program.stream(node, of.key_format, of.program.format(schema.type, "value"), of.is_moved)
+    known = range_of(time, flow, step.expressions(flow.schema))
     starts = None if known is None else (known[0] - window.size_ms + 1, known[1])
     times = {} if starts is None else bound_ranges(starts, window)
     return replace(
         flow,
         of=stream,
-        shape=shape,
+        schema=schema,
         times={**flow.times, **times},
         bounds=flow.bounds.union(times),
         grace_ms=flow.grace_ms if window.grace_ms is None else window.grace_ms,
@@ -284,9 +286,9 @@ def bound_ranges(starts: Range, window: syntax.Window) -> dict[str, Range]:
 
 def union(step: StepContext, flows: Sequence[RowFlow], columns: Mapping[str, SqlType]) -> RowFlow:
     """Combine the rows of several flows. The result is a table if any of them is."""
-    shape = shape_of(columns, set().union(*(flow.shape.unsure for flow in flows)))
+    schema = schema_of(columns, set().union(*(flow.schema.unsure for flow in flows)))
     values = {name: syntax.Name(name) for name in columns}
-    flows = [replace(flow, of=_mapped(step, flow, shape, values), shape=shape) for flow in flows]
+    flows = [replace(flow, of=_mapped(step, flow, schema, values), schema=schema) for flow in flows]
     is_table = any(flow.is_table for flow in flows)
     of: StreamOrTable
     if is_table:
@@ -301,7 +303,7 @@ def union(step: StepContext, flows: Sequence[RowFlow], columns: Mapping[str, Sql
     }
     return RowFlow(
         of,
-        shape,
+        schema,
         is_table,
         times=times,
         grace_ms=max(flow.grace_ms for flow in flows),

@@ -51,10 +51,10 @@ class RowFormat(Format):
     starts with a zero byte.
     """
 
-    def __init__(self, shape: RowSchema) -> None:
+    def __init__(self, schema: RowSchema) -> None:
         super().__init__("rows", Serde(self._encode_one, self._decode_one))
-        kinds = {field: _FROM_STRINGS.get(shape.columns[name].name) for name, field in shape.fields.items()}
-        self._type, self._fields = shape.type, shape.type.__struct_fields__
+        kinds = {field: _FROM_STRINGS.get(schema.columns[name].name) for name, field in schema.fields.items()}
+        self._type, self._fields = schema.type, schema.type.__struct_fields__
         self._kinds = tuple(map(kinds.get, self._fields))
         fields: Any = tuple(Any if kind is None else kind | None for kind in self._kinds)
         self._unpack = msgspec.msgpack.Decoder(tuple[fields]).decode
@@ -102,7 +102,7 @@ class RowFormat(Format):
 
 def key_of(
     step: StepContext,
-    shape: RowSchema,
+    schema: RowSchema,
     expressions: Sequence[syntax.Expression],
     *,
     is_of_join: bool = False,
@@ -113,7 +113,7 @@ def key_of(
 
     Args:
         step: The context.
-        shape: The shape of the rows.
+        schema: The schema of the rows.
         expressions: The parts of the key.
         is_of_join: Whether the key is NULL if any of its parts is.
         null_key: The record key for NULL.
@@ -121,9 +121,9 @@ def key_of(
     """
     if not expressions:
         return ColumnFunction(StreamExpression("all rows", lambda rows: [ALL_ROWS] * len(rows)), "key")
-    given = ColumnFunction(step.rows(shape).key(expressions, is_of_join), "key")
-    scope = step.expressions(shape)
-    is_flat = shape.unsure.isdisjoint(scope.used(expressions)) and not any(
+    given = ColumnFunction(step.rows(schema).key(expressions, is_of_join), "key")
+    scope = step.expressions(schema)
+    is_flat = schema.unsure.isdisjoint(scope.used(expressions)) and not any(
         scope.check(expression).type.name in (*NESTED, ANY) for expression in expressions
     )
 
@@ -142,9 +142,9 @@ def partitioned(
     step: StepContext, flow: RowFlow, expressions: Sequence[syntax.Expression], as_list: bool = False
 ) -> KeyedInput:
     """Group the rows of a flow by some expressions, repartitioning them if necessary."""
-    grouping = GroupingRule(key_of(step, flow.shape, expressions, as_list=as_list))
+    grouping = GroupingRule(key_of(step, flow.schema, expressions, as_list=as_list))
     name = None if flow.is_spread_by(_names(expressions)) else step.name
-    return regrouped(flow.of, grouping, RowFormat(flow.shape), name)
+    return regrouped(flow.of, grouping, RowFormat(flow.schema), name)
 
 
 def spread_of(flow: RowFlow, expressions: Sequence[syntax.Expression]) -> tuple[frozenset[str], ...] | None:
@@ -159,9 +159,9 @@ def _names(expressions: Sequence[syntax.Expression]) -> list[str]:
     return [expression.name for expression in expressions if isinstance(expression, syntax.Name)]
 
 
-def order_of(step: StepContext, shape: RowSchema, order_by: Sequence[syntax.Order]) -> SortOrder:
+def order_of(step: StepContext, schema: RowSchema, order_by: Sequence[syntax.Order]) -> SortOrder:
     """Compile an ORDER BY clause."""
-    rows = step.rows(shape)
+    rows = step.rows(schema)
     return SortOrder(
         *(
             SortColumn(rows.compute(item.expression), item.is_descending, item.nulls_first)
@@ -189,11 +189,11 @@ def lifetime_of(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> L
     """Return how long the state for the rows of a flow is kept."""
     if until is None:
         return Lifetime(keep_ms=step.retention_ms)
-    compute, extra_ms = step.rows(flow.shape).compute(until.expression), until.offset_ms + until.grace_ms
+    compute, extra_ms = step.rows(flow.schema).compute(until.expression), until.offset_ms + until.grace_ms
 
     def deadlines(groups: list[Any], rows: list[Any]) -> list[Any]:
         values = compute(rows)
-        if not flow.shape.unsure:
+        if not flow.schema.unsure:
             distinct = list(dict.fromkeys(values))  # many rows have the same window
             times = dict(zip(distinct, milliseconds(distinct), strict=True))
             return [None if time is None else time + extra_ms for time in map(times.__getitem__, values)]
@@ -202,14 +202,16 @@ def lifetime_of(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> L
     return Lifetime(deadlines, step.retention_ms)
 
 
-def row_loop(shape: RowSchema, sources: Mapping[str, str], *variables: str) -> Callable[..., list[RowStruct]]:
+def row_loop(
+    schema: RowSchema, sources: Mapping[str, str], *variables: str
+) -> Callable[..., list[RowStruct]]:
     """Compile a function that builds a row from each element of some lists, one for each variable.
 
-    `sources` has the Python expression for each column of the shape.
+    `sources` has the Python expression for each column of the schema.
     """
-    names, fields = ", ".join(variables), ", ".join(sources[name] for name in shape.columns)
+    names, fields = ", ".join(variables), ", ".join(sources[name] for name in schema.columns)
     lists = ", ".join(f"{name}_rows" for name in variables)
     loop: Callable[..., list[Any]] = eval(
-        f"lambda {lists}: [Row({fields}) for {names}, in zip({lists})]", {"Row": shape.type}
+        f"lambda {lists}: [Row({fields}) for {names}, in zip({lists})]", {"Row": schema.type}
     )
     return loop

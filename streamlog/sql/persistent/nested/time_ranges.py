@@ -118,8 +118,8 @@ class JoinTimes:
                     if (
                         low
                         and high
-                        and high <= flow.shape.columns.keys()
-                        and low <= other.shape.columns.keys()
+                        and high <= flow.schema.columns.keys()
+                        and low <= other.schema.columns.keys()
                     ):
                         self._limits[side].append(limit)
 

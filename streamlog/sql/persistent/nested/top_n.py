@@ -15,7 +15,7 @@ from typing import Any
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import BIGINT
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.persistent.common.flows import ExpiryTime, RankSpec, RowFlow, StepContext, shape_of
+from streamlog.sql.persistent.common.flows import ExpiryTime, RankSpec, RowFlow, StepContext, schema_of
 from streamlog.sql.persistent.common.row_expressions import RowSchema, StreamExpression
 from streamlog.sql.persistent.nested.stored_rows import (
     ALL_ROWS,
@@ -47,17 +47,17 @@ def rank(step: StepContext, flow: RowFlow, spec: RankSpec) -> RowFlow:
     ranking = _ranking(step, flow, spec)
     if spec.limit < 1:
         raise step.error(call, f"{call.name} is at least 1, so this condition excludes all rows")
-    shape, number = _numbering(flow.shape, spec, ranking)
+    schema, number = _numbering(flow.schema, spec, ranking)
     is_single = spec.limit == 1 and call.name == ROW_NUMBER
     rows = partitioned(step, flow, call.partition_by, as_list=not is_single)
     lifetime, spread = lifetime_of(step, flow, spec.until), spread_of(flow, call.partition_by)
     detail = f"{written(call, step.parameters)} <= {spec.limit}"
-    keys, format = program.key_format(None), program.format(shape.type, "value")
+    keys, format = program.key_format(None), program.format(schema.type, "value")
     if step.is_final and not flow.is_table and spec.until is not None:
         node = top(rows, ranking, step.name, detail, lifetime, grace_ms=spec.until.grace_ms)
         lists = program.stream(node, keys, None)
         numbered = StreamExpression("ranked rows", lambda some: list(map(number, some)))
-        return RowFlow(lists.flat_map(numbered, value=shape.type), shape, False, spread=spread)
+        return RowFlow(lists.flat_map(numbered, value=schema.type), schema, False, spread=spread)
     is_first_to_arrive = spec.is_by_arrival and not ranking.prefers_later
     is_earliest = step.is_final and len(call.order_by) == 1 and is_in_time_order(flow, call.order_by)
     if is_single and (is_first_to_arrive or is_earliest):
@@ -65,17 +65,17 @@ def rank(step: StepContext, flow: RowFlow, spec: RankSpec) -> RowFlow:
             rows = in_time_order(rows, f"{step.name}-waiting", sorting_grace_ms(flow), waits_for_ties=False)
         firsts = program.stream(deduplication.distinct(rows, step.name, detail, lifetime), keys, None)
         numbered = StreamExpression("first rows", lambda some: [number([row])[0] for row in some])
-        return RowFlow(firsts.map(numbered, value=shape.type), shape, False, spread=spread)
+        return RowFlow(firsts.map(numbered, value=schema.type), schema, False, spread=spread)
     node = _result_rows(top(rows, ranking, step.name, detail, lifetime), number, is_single)
     names = [
         expression.name if isinstance(expression, syntax.Name) else None for expression in call.partition_by
     ]
     if not is_single:
         names.append(spec.number if call.name == ROW_NUMBER else None)
-    key_columns = tuple(name for name in names if name in shape.columns and name is not None)
+    key_columns = tuple(name for name in names if name in schema.columns and name is not None)
     of = program.table(program.add(node), keys, format)
     return RowFlow(
-        of, shape, True, key_columns=key_columns if len(key_columns) == len(names) else (), spread=spread
+        of, schema, True, key_columns=key_columns if len(key_columns) == len(names) else (), spread=spread
     )
 
 
@@ -86,21 +86,21 @@ def _ranking(step: StepContext, flow: RowFlow, spec: RankSpec) -> Ranking:
     prefers_later = (
         last is not None
         and last.is_descending
-        and (spec.is_by_arrival or range_of(last.expression, flow, step.expressions(flow.shape)) is not None)
+        and (spec.is_by_arrival or range_of(last.expression, flow, step.expressions(flow.schema)) is not None)
     )
     is_plain_arrival = spec.is_by_arrival and call.name == ROW_NUMBER  # The clock can go back.
-    order = SortOrder() if is_plain_arrival else order_of(step, flow.shape, call.order_by)
+    order = SortOrder() if is_plain_arrival else order_of(step, flow.schema, call.order_by)
     return Ranking(order, spec.limit, call.name, prefers_later)
 
 
-def _numbering(shape: RowSchema, spec: RankSpec, ranking: Ranking) -> tuple[RowSchema, Number]:
-    """Return the shape of the result, and the function that adds the rank to rows if it is used."""
+def _numbering(schema: RowSchema, spec: RankSpec, ranking: Ranking) -> tuple[RowSchema, Number]:
+    """Return the schema of the result, and the function that adds the rank to rows if it is used."""
     if spec.number is None:
-        return shape, _unchanged
-    result = shape_of(
-        {**{name: shape.columns[name] for name in spec.columns}, spec.number: BIGINT}, shape.unsure
+        return schema, _unchanged
+    result = schema_of(
+        {**{name: schema.columns[name] for name in spec.columns}, spec.number: BIGINT}, schema.unsure
     )
-    sources = {**{name: f"r.{field}" for name, field in shape.fields.items()}, spec.number: "n"}
+    sources = {**{name: f"r.{field}" for name, field in schema.fields.items()}, spec.number: "n"}
     loop = row_loop(result, sources, "r", "n")
     if ranking.numbering == ROW_NUMBER:
         return result, lambda rows: loop(rows, range(1, len(rows) + 1))
@@ -154,7 +154,7 @@ def _result_rows(parent: Node, number: Number, is_single: bool) -> Node:
 
 def distinct(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> RowFlow:
     """Add the steps that remove duplicate rows, and return the remaining ones."""
-    program, names = flow.of.program, tuple(flow.shape.columns)
+    program, names = flow.of.program, tuple(flow.schema.columns)
     columns = [syntax.Name(name) for name in names]
     rows, lifetime, spread = (
         partitioned(step, flow, columns),
@@ -164,8 +164,8 @@ def distinct(step: StepContext, flow: RowFlow, until: ExpiryTime | None) -> RowF
     keys, format = program.key_format(None), flow.of.value_format
     if not flow.is_table:
         node = deduplication.distinct(rows, step.name, "", lifetime)
-        return RowFlow(program.stream(node, keys, format), flow.shape, False, spread=spread)
+        return RowFlow(program.stream(node, keys, format), flow.schema, False, spread=spread)
     node = _result_rows(top(rows, Ranking(SortOrder(), 1), step.name, "distinct", lifetime), _unchanged, True)
     return RowFlow(
-        program.table(program.add(node), keys, format), flow.shape, True, key_columns=names, spread=spread
+        program.table(program.add(node), keys, format), flow.schema, True, key_columns=names, spread=spread
     )

@@ -23,7 +23,13 @@ from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.window_tables import BOUNDS, check_time
 from streamlog.sql.functions.types import ANY, BIGINT, INTERVAL, UNKNOWN, SqlType, either
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import changed, conditions_of, conjunction, own_parts_of, shape
+from streamlog.sql.parsing.tree_transforms import (
+    changed,
+    conditions_of,
+    conjunction,
+    fingerprint,
+    own_parts_of,
+)
 from streamlog.sql.persistent.common.explode import exploded
 from streamlog.sql.persistent.common.inputs import QuerySource
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
@@ -294,7 +300,7 @@ class QueryTranslator:
         conditions = [
             condition
             for condition in conditions_of(clause.on)
-            if shape(condition) != shape(syntax.Literal(True))
+            if fingerprint(condition) != fingerprint(syntax.Literal(True))
         ]
         if clause.before_ms is not None:
             if any(tables):
@@ -397,12 +403,12 @@ class QueryTranslator:
             by = tuple(keys.values()) if window.kind == "SESSION" else ()
             relation = Windows(window, (relation,), {**relation.columns, **WINDOW_TYPES}, window, time, by)
             keys |= {name: syntax.Name(WINDOW + name) for name in WINDOW_COLUMNS}
-        folds = {
-            f"aggregate {number}": replace(fold, arguments=_resolved(plan.rows, fold.arguments))
-            for number, fold in enumerate(plan.folds)
+        calls = {
+            f"aggregate {number}": replace(call, arguments=_resolved(plan.rows, call.arguments))
+            for number, call in enumerate(plan.calls)
         }
-        columns = {name: plan.results.check(syntax.Name(name)).type for name in (*keys, *folds)}
-        relation = Group(plan.query, (relation,), columns, keys, folds)
+        columns = {name: plan.results.check(syntax.Name(name)).type for name in (*keys, *calls)}
+        relation = Group(plan.query, (relation,), columns, keys, calls)
         having = [] if plan.having is None else conditions_of(_resolved(plan.results, plan.having))
         return filtered(relation, having)
 
@@ -415,7 +421,7 @@ class QueryTranslator:
         def column(node: syntax.Node) -> syntax.Node | None:
             if not isinstance(node, syntax.Over):
                 return None
-            name, _ = calls.setdefault(shape(node), (f"over {len(calls)}", node))
+            name, _ = calls.setdefault(fingerprint(node), (f"over {len(calls)}", node))
             return syntax.Name(name, at=node.at, width=node.width)
 
         values = [changed(value, column) for value in values]
@@ -423,7 +429,7 @@ class QueryTranslator:
         groups: dict[Any, dict[str, syntax.Over]] = {}
         # A limit on a rank must not remove the rows that other functions see, so ranks come last.
         for name, call in sorted(calls.values(), key=lambda call: call[1].name in RANKS):
-            key = name if call.name in RANKS else shape((call.partition_by, call.order_by))
+            key = name if call.name in RANKS else fingerprint((call.partition_by, call.order_by))
             groups.setdefault(key, {})[name] = call
         for some in groups.values():
             types = {name: scope.check(call).type for name, call in some.items()}

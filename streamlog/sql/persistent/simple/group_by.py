@@ -56,7 +56,7 @@ class GroupBy:
         self._states = GroupStates(
             rows,
             types,
-            [(fold, [plan.rows.check(argument).type for argument in fold.arguments]) for fold in plan.folds],
+            [(call, [plan.rows.check(argument).type for argument in call.arguments]) for call in plan.calls],
             query.window,
             stored={0: rows.key(plan.groups)} if len(types) == 1 and types[0].name not in IN_KEYS else {},
             is_table=is_table,
@@ -120,11 +120,11 @@ class GroupBy:
 
 def deletes_empty_groups(plan: Plan) -> bool:
     """Return whether a query on a table has an aggregate that ksqlDB does not allow there."""
-    return any(fold.about.for_tables is None and not fold.aggregate.can_retract for fold in plan.folds)
+    return any(call.about.for_tables is None and not call.aggregate.can_retract for call in plan.calls)
 
 
 def check_tables(plan: Plan) -> None:
     """Raise SqlError if an aggregate cannot retract the updated rows of a table."""
-    for fold in plan.folds:
-        if message := retraction_error(fold):
-            raise error_at(plan.text, fold.arguments[0].at, fold.arguments[0].width, message)
+    for call in plan.calls:
+        if message := retraction_error(call):
+            raise error_at(plan.text, call.arguments[0].at, call.arguments[0].width, message)

@@ -94,11 +94,11 @@ class JoinedSources:
         before_ms, after_ms = join.before_ms, join.after_ms
         if step.is_swapped:
             left, right, before_ms, after_ms = right, left, after_ms, before_ms
-        columns = {**left.shape.columns, **right.shape.columns}
+        columns = {**left.schema.columns, **right.schema.columns}
         kept = {name: columns[name] for name in columns if name in needed}
         called = {name: ".".join(map(str, self.named[name])) for name in kept}
-        shape = RowSchema(kept, called, left.shape.unsure | right.shape.unsure)
-        options: dict[str, Any] = {"value": shape.type}
+        schema = RowSchema(kept, called, left.schema.unsure | right.schema.unsure)
+        options: dict[str, Any] = {"value": schema.type}
         if not right.is_table:
             grace_ms = GRACE_MS if join.grace_ms is None else join.grace_ms
             options |= {
@@ -110,13 +110,13 @@ class JoinedSources:
         moving = [self._key(half, of) for half, of in ((first, left), (second, right)) if not half.is_key]
         of: Any = left.of if left.is_table or first.is_key else left.stream.rekey(moving[0])
         other: Any = right.of if second.is_key else right.stream.rekey(moving[-1])
-        joiner = _joiner(left.shape, right.shape, shape, written(join.on, self._parameters))
+        joiner = _joiner(left.schema, right.schema, schema, written(join.on, self._parameters))
         word, is_foreign = _WORDS[step.kind], left.is_table and not first.is_key
         if is_foreign:
             name = plain_name(f"{word}-with-{side.name.lower()}")
-            of = join_foreign(of, word, other, joiner, moving[0], shape.type, name)
+            of = join_foreign(of, word, other, joiner, moving[0], schema.type, name)
         elif left.is_table:
-            of = join_tables(of, word, other, joiner, shape.type, self._null_test(second.by))
+            of = join_tables(of, word, other, joiner, schema.type, self._null_test(second.by))
         else:
             of = getattr(of, word)(other, joiner, **options)
         partitions = (
@@ -125,7 +125,7 @@ class JoinedSources:
             or max(side.source.partitions for side in self.sides[: number + 1])
         )
         is_table, keys = left.is_table and right.is_table, self._plan.keys_after(step)
-        return RowFlow(of, shape, is_table, keys, None if is_foreign else partitions)
+        return RowFlow(of, schema, is_table, keys, None if is_foreign else partitions)
 
     def _null_test(self, key: Sequence[syntax.Expression]) -> Callable[[bytes], bool] | None:
         """Return the function that finds the record keys with a NULL, which equal no other key."""
@@ -136,7 +136,7 @@ class JoinedSources:
     def _key(self, half: JoinOperand, flow: RowFlow) -> StreamExpression:
         """Return the expression that computes the join key of one side."""
         semantics = self.sides[0].source.semantics
-        rows = RowExpressions(self._text, self._expressions, flow.shape, self._parameters, semantics)
+        rows = RowExpressions(self._text, self._expressions, flow.schema, self._parameters, semantics)
         return rows.key(half.by, is_of_join=True)
 
 
@@ -144,11 +144,11 @@ def _joiner(left: RowSchema, right: RowSchema, made: RowSchema, text: str) -> An
     """Compile a function that merges two rows into one. Either row may be None."""
 
     def fields(has_left: bool, has_right: bool) -> str:
-        found = []
+        values = []
         for name in made.columns:
-            side, is_there, shape = ("a", has_left, left) if name in left.columns else ("b", has_right, right)
-            found.append(f"{side}.{shape.fields[name]}" if is_there else "None")
-        return f"Row({', '.join(found)})"
+            side, has_row, schema = ("a", has_left, left) if name in left.columns else ("b", has_right, right)
+            values.append(f"{side}.{schema.fields[name]}" if has_row else "None")
+        return f"Row({', '.join(values)})"
 
     source = (
         f"lambda a, b: {fields(True, True)} if a is not None is not b else "

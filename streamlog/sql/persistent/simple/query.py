@@ -21,7 +21,7 @@ from streamlog.sql.columns.plan import Plan, QueryInput
 from streamlog.sql.functions.types import INTERVAL, NESTED, STRING, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.sql_text import written
-from streamlog.sql.parsing.tree_transforms import shape
+from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
@@ -133,7 +133,7 @@ class SimpleQuery:
         """Raise SqlError if a function such as NOW() would make the result wrong. A push query stores none."""
         plan, query, is_table = self.plan, self.query, self._source.is_table
         if is_table and (plan.is_grouped or query.joins):
-            arguments = [argument for fold in plan.folds for argument in fold.arguments]
+            arguments = [argument for call in plan.calls for argument in call.arguments]
             conditions = [query.where, *(join.on for join in query.joins)]
             check_repeatable(plan.text, [*conditions, *plan.groups, *arguments])
         if is_stored and query.emit != "FINAL":
@@ -205,8 +205,8 @@ class SimpleQuery:
             expressions = list(by)
         selected = list(zip(plan.names, plan.selected, strict=True))
         if expressions:
-            by_shape = {shape(column.expression): name for name, column in selected}
-            names = [by_shape.get(shape(expression), "") for expression in expressions]
+            by_fingerprint = {fingerprint(column.expression): name for name, column in selected}
+            names = [by_fingerprint.get(fingerprint(expression), "") for expression in expressions]
             readable = (*IN_KEYS, *NESTED) if is_strict else IN_KEYS
             is_readable = len(names) > 1 or plan.results.check(expressions[0]).type.name in readable
         else:
@@ -336,14 +336,14 @@ class SimpleQuery:
             flow = self._source.flow(app, names, keeps=plan.is_grouped)
         if self._ignores_tombstones:
             count_tombstones(flow, self._source.sides)
-        rows = RowExpressions(plan.text, plan.rows, flow.shape, self._parameters, self.semantics)
+        rows = RowExpressions(plan.text, plan.rows, flow.schema, self._parameters, self.semantics)
         of, where = flow.of, None if query.where is None else rows.of(query.where)
         has_changes = isinstance(of, StreamsTable)
         """If false, the rows form a stream in which None is a tombstone."""
         if where is not None and (has_changes or not self.is_table or plan.is_grouped):
             of = of.filter(is_true(where))
         elif where is not None:
-            of = of.map(_or_none(where), value=flow.shape.type)
+            of = of.map(_or_none(where), value=flow.schema.type)
         if plan.is_grouped:
             self.groups = groups = GroupBy(plan, rows, target, is_by_key)
             results = groups.table(of).to_stream().batches(groups.results, value="bytes")
@@ -357,7 +357,7 @@ class SimpleQuery:
         elif query.partition_by:
             stream = stream.rekey(rows.key(query.partition_by))
         if keyed:
-            stream = batches(stream, with_tombstones, flow.shape.type, is_by_row=True)
+            stream = batches(stream, with_tombstones, flow.schema.type, is_by_row=True)
         values = [for_type(columns[name].expression, target.types[name]) for name in target.value_names]
         selected = self._selected(rows, values, target)
         if self.copies_values(target, list(columns)):

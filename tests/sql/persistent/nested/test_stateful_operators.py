@@ -21,7 +21,7 @@ from streamlog.sql.columns import moving_frames
 from streamlog.sql.functions import accumulators
 from streamlog.sql.functions.types import BIGINT, DATE, DECIMAL, TIMESTAMP, UNKNOWN
 from streamlog.sql.persistent.catalogue.entries import Catalogue
-from streamlog.sql.persistent.common.flows import shape_of
+from streamlog.sql.persistent.common.flows import schema_of
 from streamlog.sql.persistent.nested import joins, over_functions
 from streamlog.sql.persistent.nested.stored_rows import RowFormat
 from streamlog.sql.persistent.planner import Planner
@@ -442,6 +442,6 @@ def test_arguments_that_must_be_constant(call):
     ],
 )
 def test_stored_rows_keep_their_types(values):
-    shape = shape_of(dict(zip("abcde", (BIGINT, DECIMAL, DATE, TIMESTAMP, UNKNOWN), strict=True)))
-    rows = [shape.type(*values), None, shape.type(*[None] * 5)]
-    assert repr(RowFormat(shape).decode(RowFormat(shape).encode(rows))) == repr(rows)
+    schema = schema_of(dict(zip("abcde", (BIGINT, DECIMAL, DATE, TIMESTAMP, UNKNOWN), strict=True)))
+    rows = [schema.type(*values), None, schema.type(*[None] * 5)]
+    assert repr(RowFormat(schema).decode(RowFormat(schema).encode(rows))) == repr(rows)
