@@ -232,16 +232,15 @@ def find_function(name: str, arguments: Sequence[SqlType], semantics: Semantics)
         return unknown_function(name)
     if message := wrong_argument_count(name, function.least, function.most, len(arguments)):
         return message
-    call, rule = function.call, function.type
+    call = function.call
     is_built_in = function is _BUILT_IN.get(function.name)
     is_rounded = is_built_in and function.name == "ROUND" and len(arguments) == 2
     is_imprecise = is_built_in and not semantics.precise_function_types
     if is_rounded and (is_imprecise or not (arguments[0].name == "INTEGER" or arguments[0] == BIGINT)):
         call = _ROUND_TO_DOUBLE
-    if is_imprecise:
-        rule = _IMPRECISE_TYPES.get(function.name, rule)
-    elif BYTES in arguments and (overload := _bytes_overload(function, arguments)):
+    if not is_imprecise and BYTES in arguments and (overload := _bytes_overload(function, arguments)):
         return overload
+    rule = _IMPRECISE_TYPES.get(function.name, function.type) if is_imprecise else function.type
     return ResolvedFunction(call, rule(arguments), isinstance(function.returns, SqlType))
 
 

@@ -111,11 +111,11 @@ _READERS: Final[dict[str, Callable[..., Any]]] = {
 class Tagger:
     """Converts values to and from their tagged form, and remembers the classes that it has seen."""
 
-    def __init__(self, declared: object = None) -> None:
+    def __init__(self, declared: Any = None) -> None:
         """Create a tagger that prefers the class `declared` to others with the same name."""
         is_class = isinstance(declared, type) and not hasattr(declared, "__origin__")
-        self._declared: Any = declared if is_class else None
-        self._classes: dict[str, Any] = {name_of(self._declared): declared} if is_class else {}
+        self._declared = declared if is_class else None
+        self._classes: dict[str, Any] = {name_of(declared): declared} if is_class else {}
 
     def tagged(self, value: Value) -> Any:
         """Return the tagged form of a value. Raise TypeError if the value is not supported."""
