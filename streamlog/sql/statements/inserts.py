@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.cluster.record_sizes import any_size, check_fits, explaining_sizes
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
 from streamlog.sql.columns.compiler import value_of
@@ -73,8 +74,9 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
         if key is None and target.kind == "TABLE":
             raise error_at(text, row[0].at, row[0].width, "the primary key of a table cannot be NULL")
         (data,) = encode([[values.get(name)] for name in target.value_names], 1)
+        check_fits(context.cluster, target.topic, len(key or b"") + len(data or b""))
         records.append((key, data, timestamp))
-    with context.cluster.producer() as producer:
+    with explaining_sizes(context.cluster), context.cluster.producer(**any_size(context.cluster)) as producer:
         for key, data, timestamp in records:
             producer.send(target.topic, data, key=key, timestamp=timestamp)
     return done(f"wrote {len(records)} records")
