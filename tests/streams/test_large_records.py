@@ -146,6 +146,29 @@ def test_record_above_the_limit_of_every_producer_is_reported_as_such(cluster, m
         app.run(stop_at_end=True)
 
 
+def test_process_writes_large_records_and_judges_those_that_do_not_fit(cluster):
+    create(cluster, "in", "out")
+    send(cluster, b"1", b"3")
+    errors = []
+    cluster.process(
+        cluster.consumer_group("g", ["in"]),
+        lambda record: LARGE * int(record.value),
+        "out",
+        on_error=lambda record, error: errors.append(str(error)),
+        stop_at_end=True,
+    )
+    assert sizes(cluster) == [len(LARGE)]
+    assert len(errors) == 1 and "alter_config(max_message_bytes" in errors[0]
+
+
+def test_process_keeps_the_limit_that_the_program_sets(cluster):
+    create(cluster, "in", "out")
+    send(cluster, b"x" * 2_000)
+    group, options = cluster.consumer_group("g", ["in"]), {"max.request.size": 1_000}
+    with pytest.raises(RecordTooLargeError, match="max_request_size=1000"):
+        cluster.process(group, lambda record: record.value, "out", producer=options, stop_at_end=True)
+
+
 def test_sql_inserts_and_copies_large_rows(cluster):
     create(cluster, "docs")
     cluster.sql("CREATE STREAM docs (id INT, text STRING)")

@@ -531,6 +531,7 @@ class Cluster(
         options: Mapping[str, Any],
     ) -> ProcessRun:
         from streamlog.client.cluster.offset_history import OffsetHistory
+        from streamlog.client.cluster.record_sizes import OutputSizes
         from streamlog.client.groups.processing import ProcessRun, check_process
 
         self._check_open()
@@ -544,6 +545,7 @@ class Cluster(
             workers=workers,
             policy=policy,
             make_producer=partial(processing_producer, self),
+            make_sizes=partial(OutputSizes, self),
             producer_options=producer or {},
             cluster=self,
             history=OffsetHistory(self, group.group_id),

@@ -28,10 +28,9 @@ from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
-from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import GroupWorker, Handled, complete
-from streamlog.client.producing.checks import check_headers, check_size
+from streamlog.client.producing.checks import check_headers
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES, headers_bytes
 from streamlog.client.producing.producer import backend_of
 from streamlog.client.record_serdes import record_serializer
@@ -57,6 +56,7 @@ if TYPE_CHECKING:
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.letters import DeadLetters
     from streamlog.client.cluster.offset_history import OffsetHistory
+    from streamlog.client.cluster.record_sizes import OutputSizes
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.producing.producer import Producer
@@ -89,6 +89,7 @@ class ProcessRun(GroupRun):
         workers: int,
         policy: ErrorPolicy,
         make_producer: Callable[..., Producer],
+        make_sizes: Callable[[ProducerConfig, Iterable[str]], OutputSizes],
         producer_options: Mapping[str, Any],
         options: Mapping[str, Any],
         cluster: HasSchemas,
@@ -107,8 +108,7 @@ class ProcessRun(GroupRun):
         self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
         self._serialize_record = record_serializer(config, cluster)
-        self._bytes_max = config.max_request_size
-        self._letter_bytes_max = max(self._bytes_max, min(LETTER_BYTES_MAX, config.buffer_memory))
+        self.sizes = make_sizes(config, self._producer_options)
         is_plain = to is not None and self._serialize_key is None and self._serialize_value is None
         self._plain_bytes_max = max(0, config.max_request_size - RECORD_OVERHEAD_BYTES) if is_plain else 0
         """A bytes key and value need no further checks if their total size is below this."""
@@ -139,8 +139,7 @@ class ProcessRun(GroupRun):
         }  # the output is already serialized; see `_checked`
         if self.exactly_once:
             own["transactional_id"] = name
-        if self.letters is not None:
-            own["max_request_size"] = self._letter_bytes_max
+        own |= self.sizes.options
         waiter = self._runtime.waiter()
         while True:
             failure: BaseException | None = None
@@ -203,10 +202,10 @@ class ProcessRun(GroupRun):
             return None, (key, value)
         size = RECORD_OVERHEAD_BYTES + len(key or b"") + len(value or b"")
         if named is None:
-            check_size(size, self._bytes_max, topic)
+            self.sizes.check(size, topic)
             return topic, (key, value)
         headers = check_headers(headers or ())
-        check_size(size + headers_bytes(headers), self._bytes_max, topic)
+        self.sizes.check(size + headers_bytes(headers), topic)
         buffer = backend_of(producer).buffer_of(topic)
         partition, timestamp = getattr(named, "partition", None), getattr(named, "timestamp", None)
         if partition in (None, NO_PARTITION) or _was_read(named):
@@ -260,7 +259,7 @@ class _ProcessWorker(GroupWorker):
             return await self._transact(self._process_poll)
         except (TransactionAbortableError, DeliveryError) as error:
             if isinstance(error.__cause__, _REJECTIONS):
-                return await self._on_output_rejected(error.__cause__)
+                return await self._on_output_rejected(self._run.sizes.explained(error.__cause__))
             if not self._run.exactly_once:
                 raise
             return self._on_aborted(error)
@@ -313,7 +312,7 @@ class _ProcessWorker(GroupWorker):
             return await self._transact(partial(self._skip, records[0], error))
         except TransactionAbortableError as aborted:
             if isinstance(aborted.__cause__, _REJECTIONS):
-                return aborted.__cause__  # the dead letter was rejected too
+                return self._run.sizes.explained(aborted.__cause__)  # the dead letter was rejected too
             return None  # the record is read again, and `on_error` applies again
 
 
