@@ -24,7 +24,7 @@ from streamlog.runtime import Runtime, ThreadedRuntime
 from streamlog.streams.grouped import Grouped
 from streamlog.streams.rows.expressions import ColumnFunction, Expression
 from streamlog.streams.rows.formats import Format, computed_keys, format_of, uses_registry
-from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic, handed_on
+from streamlog.streams.rows.topology import Node, SourceNode, StoreSpec, Topology, changelog_topic
 from streamlog.streams.rows.typedefs import (
     AnyStream,
     AnyTable,
@@ -211,18 +211,9 @@ class Program:
 
     # -- stores ----------------------------------------------------------------------------------------------
 
-    def changelog(self, store: str) -> str | None:
-        """Return a store's changelog topic, or None if the store is restored from its source topic."""
-        spec = self.topology.stores[store][0]
-        return None if spec.source_topic is not None else changelog_topic(self.name, store)
-
     def log_topic(self, spec: StoreSpec) -> str:
         """Return the topic from which a store is restored."""
         return spec.source_topic or changelog_topic(self.name, spec.name)
-
-    def results_of(self, spec: StoreSpec) -> ComputeColumn:
-        """Return the function that converts a store's states to results."""
-        return self.results.get(spec.name, handed_on)
 
     # -- running ---------------------------------------------------------------------------------------------
 

@@ -6,20 +6,19 @@ The stores' signatures are marked as unfinished meanwhile, which earlier release
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from streamlog.client.cluster.derived_topics import DerivedTopics
 from streamlog.client.cluster.record_sizes import any_size
-from streamlog.record import Record, TopicPartition
+from streamlog.record import TopicPartition
 from streamlog.streams.deployment.lifecycle import commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, SWAP, Swap, write_recorded
+from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.topology import changelog_topic
 from streamlog.streams.tasks.store_signatures import UNFINISHED
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-
-COPY_RECORDS: Final = 10_000
 
 
 def swap_changelogs(cluster: Cluster, application: str, swap: Swap) -> None:
@@ -53,19 +52,8 @@ def _copy(cluster: Cluster, source: str, target: str) -> None:
     if target in cluster.topics:
         cluster.delete_topic(target)
     DerivedTopics(cluster, [source]).create(target, len(topic), topic.config_overrides)
-    with (
-        cluster.consumer(
-            isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
-        ) as reader,
-        cluster.producer(**any_size(cluster)) as producer,
-    ):
-        reader.assign([partition.topic_partition for partition in topic])
-        while not reader.at_end:
-            records = reader.poll(max_records=COPY_RECORDS)
-            producer.send_many(
-                target,
-                [
-                    Record(target, read.partition, -1, read.timestamp, read.key, read.value)
-                    for read in records
-                ],
+    with cluster.producer(**any_size(cluster)) as producer:
+        for part in read_committed(cluster, source, {}, ("key", "value", "timestamp")):
+            producer.send_columns(
+                target, part.values or [], part.keys, timestamps=part.timestamps, partition=part.partition
             )

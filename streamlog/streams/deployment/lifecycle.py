@@ -65,16 +65,13 @@ class Deployment:
                 pitfalls.warn("application-offsets-restored", self._program.subject, finding.problem, count=0)
         if not self.parts.has_state:
             self._history.check(sorted(self.parts.inputs))
+        # New stores must repartition the inputs that have gained partitions.
+        write_recorded(self._cluster, self._name, dict.fromkeys(self.grown_inputs(), "true"))
 
     def restore_offsets(self) -> None:
         """Commit the missing offsets again, if the last run has stopped cleanly."""
         if self.facts.restorable:
             commit_offsets(self._cluster, self._name, self.facts.restorable)
-
-    def note_grown_inputs(self) -> None:
-        """Record the inputs that have gained partitions, so that new stores repartition them."""
-        if grown := self.grown_inputs():
-            write_recorded(self._cluster, self._name, dict.fromkeys(grown, "true"))
 
     def grown_inputs(self) -> list[str]:
         """Return the key in the stores topic of each input that has gained partitions since the last run."""

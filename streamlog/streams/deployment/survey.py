@@ -94,11 +94,11 @@ def _count_undeleted(
     ):
         return 0
     rows: set[bytes | None] = set()
-    for columns in _read(cluster, changelog, {}, ("key", "value")):
+    for columns in read_committed(cluster, changelog, {}, ("key", "value")):
         for key, value in zip(columns.keys or (), columns.values or (), strict=True):
             (rows.discard if value is None else rows.add)(key)
     rows = {key and entry_key(key) for key in rows}
-    for columns in _read(cluster, topic, {}, ("key",)):
+    for columns in read_committed(cluster, topic, {}, ("key",)):
         rows.difference_update(columns.keys or ())
     return len(rows)
 
@@ -143,12 +143,13 @@ def _was_written(cluster: Cluster, topic: str) -> bool:
 
 def count_records(cluster: Cluster, topic: str, committed: Mapping[TopicPartition, int]) -> int:
     """Return the number of committed records after the given offsets."""
-    return sum(map(len, _read(cluster, topic, committed, ())))
+    return sum(map(len, read_committed(cluster, topic, committed, ())))
 
 
-def _read(
+def read_committed(
     cluster: Cluster, topic: str, committed: Mapping[TopicPartition, int], fields: tuple[str, ...]
 ) -> Iterator[Columns]:
+    """Yield a topic's committed records from the given offsets, or else the beginning, to its current end."""
     starts = {
         partition.topic_partition: start
         for partition in cluster.topic(topic)

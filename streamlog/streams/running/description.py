@@ -15,7 +15,6 @@ from typing import TYPE_CHECKING, Final
 from streamlog.streams.rows.topology import (
     Node,
     RepartitionNode,
-    changelog_topic,
     children_of,
     repartition_topic,
 )
@@ -70,8 +69,7 @@ def text_of(program: Program, node: Node) -> str:
         return f"== repartition through {repartition_topic(program.name, node.name)} =="
     text = repr(node)
     if node.store is not None:
-        kept = node.store.source_topic or changelog_topic(program.name, node.store.name)
-        text += f"   [store {node.store.name!r}, kept in {kept}]"
+        text += f"   [store {node.store.name!r}, kept in {program.log_topic(node.store)}]"
     return text
 
 

@@ -13,7 +13,7 @@ resumes at the committed offsets, which is also correct if the outcome of the tr
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from enum import Enum, auto
 from typing import TYPE_CHECKING, Any, Final
 
@@ -41,7 +41,12 @@ from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.streams.running.reader import InputReader
 from streamlog.streams.running.retries import Retries
 from streamlog.streams.running.scheduler import Scheduler
-from streamlog.streams.running.topics import make_computed_outputs, make_topics, widen_repartition
+from streamlog.streams.running.topics import (
+    all_partitions,
+    make_computed_outputs,
+    make_topics,
+    widen_repartition,
+)
 from streamlog.streams.steps.joins.global_table import GlobalTables
 from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
 from streamlog.streams.tasks.disk import Disks
@@ -112,7 +117,8 @@ class Engine:
     ) -> None:
         """Plan the topology, create its topics and join its group.
 
-        A rebuild passes `until`, where the inputs end, and the `copartitioning` of its application.
+        A rebuild passes `until`, where the inputs end, and the `copartitioning` of its application. It
+        uses no checkpoints.
         """
         options, run = program.options, program.run
         self.program, self.cluster = program, cluster
@@ -143,7 +149,7 @@ class Engine:
         self.restoring: Task | None = None
         self.readable: list[Task] = []
         self._has_been_assigned = False
-        self._checkpoints = Checkpoints(program, cluster)
+        self._checkpoints = Checkpoints(program, cluster, is_off=until is not None)
         self._traffic = EngineMetrics(self)
         run.profile = self._traffic.profile
         if run.disks is not None:
@@ -188,7 +194,7 @@ class Engine:
             self._until,
         )
         self._consumer = self._reader.consumer
-        self._scheduler = Scheduler(self._timing, self._reader, self._partitions_of, program, cluster)
+        self._scheduler = Scheduler(self._timing, self._reader, program, cluster)
         options = {"linger_ms": LINGER_MS, **any_size(cluster)}
         if not backend_of(cluster).own_name:
             options["buffer_memory"] = BUFFER_BYTES
@@ -294,21 +300,12 @@ class Engine:
 
     def ends(self) -> dict[TopicPartition, int]:
         """Return the current end offsets of the input topics."""
-        return self._reader.end_offsets(
-            self._partitions_of(self._timing.readers.keys() - self._timing.moves.keys())
-        )
+        return self._reader.end_offsets(all_partitions(self.cluster, self.program.topology.inputs))
 
     @property
     def assignment(self) -> list[TopicPartition]:
         """The partitions that this process reads."""
         return list(self._reader.buffers)
-
-    def _partitions_of(self, topics: Iterable[str]) -> list[TopicPartition]:
-        return [
-            TopicPartition(topic, number)
-            for topic in topics
-            for number in range(len(self.cluster.topic(topic)))
-        ]
 
     def is_caught_up(self, ends: dict[TopicPartition, int]) -> bool:
         """Return whether this process has processed its partitions up to `ends`, and its repartition topics."""
@@ -325,7 +322,7 @@ class Engine:
 
         They are not waited for once they have committed nothing for a session timeout.
         """
-        moves = set(self._partitions_of(self._timing.moves))
+        moves = set(all_partitions(self.cluster, self._timing.moves))
         others = (ends.keys() | moves) - self._reader.buffers.keys()
         if not others:
             return True

@@ -29,7 +29,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
         for node in nodes
     ]
     repartitions = [topic for plan in plans for topic in plan.sends.values()]
-    changelogs = [topic for store in stores if (topic := program.changelog(store)) is not None]
+    changelogs = [program.log_topic(spec) for spec, _ in stores.values() if spec.source_topic is None]
     dead_letters = (program.hooks.faults or program.options).dead_letters
     component = Component(
         kind=program.hooks.kind,

@@ -50,5 +50,4 @@ def checked_deployment(
     """Return the deployment of a program that is about to run, or raise TopologyChangedError."""
     deployment = deployment_of(program, cluster, plans)
     deployment.check()
-    deployment.note_grown_inputs()
     return deployment

@@ -63,6 +63,7 @@ from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.running.run_state import RunState
+from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
 
@@ -183,7 +184,7 @@ def _end_offsets(cluster: Cluster, topics: set[str]) -> dict[TopicPartition, int
     if not topics:
         return {}
     with cluster.consumer(isolation_level="read_committed") as reader:
-        return reader.end_offsets([part.topic_partition for topic in topics for part in cluster.topic(topic)])
+        return reader.end_offsets(all_partitions(cluster, topics))
 
 
 def _rebuilt_together(parts: Parts, store: str) -> list[str]:
@@ -341,16 +342,6 @@ class PartialTopology(Topology):
 
 class ReplayEngine(Engine):
     """An engine that reads up to the application's committed offsets and writes only to internal topics."""
-
-    def __init__(
-        self,
-        program: Program,
-        cluster: Cluster,
-        until: Mapping[TopicPartition, int],
-        copartitioning: Copartitioning,
-    ) -> None:
-        super().__init__(program, cluster, until, copartitioning)
-        self._checkpoints.switch_off()
 
     def _send(self, producer: Any) -> None:
         for task in self.tasks.values():

@@ -9,10 +9,11 @@ applications write.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
 from streamlog.record import TopicPartition
+from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.running.writers import Writers, high_watermarks
 from streamlog.streams.tasks.input_delay import InputDelay
 from streamlog.streams.tasks.intake import Frontier, PartitionBuffer, TakenRecords, take_all, take_in_order
@@ -42,21 +43,13 @@ class Scheduler:
         is_shared: Whether this process's progress matters to other processes or applications.
     """
 
-    def __init__(
-        self,
-        timing: Timing,
-        reader: InputReader,
-        partitions_of: Callable[[Iterable[str]], list[TopicPartition]],
-        program: Program,
-        cluster: Cluster,
-    ) -> None:
+    def __init__(self, timing: Timing, reader: InputReader, program: Program, cluster: Cluster) -> None:
         self._timing, self._reader, self._cluster = timing, reader, cluster
         self._writers = Writers(cluster, program.name, timing.links)
         self._senders = {topic: lineage for topic, (lineage, _) in timing.senders.items()}
         self._routes = self._published_routes()
         self._batch_records = program.options.commit_records
         self._delay = InputDelay(program.options.input_delay_ms) if program.options.input_delay_ms else None
-        self._partitions_of = partitions_of
         self._tracked: set[TopicPartition] = set()
         self._generation = -1
         """The reader's generation when `_tracked` was determined. Adding partitions causes a rebalance."""
@@ -180,7 +173,10 @@ class Scheduler:
         buffers, generation = reader.buffers, reader.generation
         if generation != self._generation:
             topics = {topic for plan in timing.tracked for topic in plan.sources}
-            self._tracked = {*self._partitions_of(topics), *(tp for tp in buffers if tp.topic in topics)}
+            self._tracked = {
+                *all_partitions(self._cluster, topics),
+                *(tp for tp in buffers if tp.topic in topics),
+            }
             self._generation = generation
         remote = reader.committed(self._tracked - buffers.keys() if timing.watched else ())
         self.is_shared = bool(remote or timing.outputs)

@@ -7,12 +7,14 @@ computed from, so a retention time would delete the results of old records immed
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import COMPACTED, EVENT_TIME, DerivedTopics
 from streamlog.errors import TopologyChangedError
 from streamlog.errors.wording import plural
+from streamlog.record import TopicPartition
 from streamlog.runtime import INFO, WARNING, Logger
 from streamlog.streams.rows.formats import Format, written_format
 from streamlog.streams.rows.topology import (
@@ -58,6 +60,11 @@ def input_key_formats(program: Program) -> dict[str, Format]:
     return implied | {
         topic: format for topic, format in inputs if topic and format and format.name != "bytes"
     }
+
+
+def all_partitions(cluster: Cluster, topics: Iterable[str]) -> list[TopicPartition]:
+    """Return the current partitions of some topics."""
+    return [partition.topic_partition for topic in topics for partition in cluster.topic(topic)]
 
 
 def partition_counts(program: Program, cluster: Cluster) -> dict[str, int]:
@@ -152,7 +159,7 @@ def _internal_topics(program: Program, plans: list[Subtopology]) -> dict[str, tu
         for move, topic in plan.sends.items():
             topics[topic] = (move.partitions or plan.partitions, REPARTITION)
         for node in plan.nodes:
-            if node.store is not None and (changelog := program.changelog(node.store.name)) is not None:
+            if node.store is not None and node.store.source_topic is None:
                 config = CHANGELOG if node.store.keep_ms is None else WINDOWED_CHANGELOG
-                topics[changelog] = (plan.partitions, config)
+                topics[program.log_topic(node.store)] = (plan.partitions, config)
     return topics

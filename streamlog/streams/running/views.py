@@ -14,6 +14,7 @@ from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import to_ms
 from streamlog.streams.rows.formats import uses_registry
+from streamlog.streams.rows.topology import handed_on
 from streamlog.streams.rows.windows import WindowValue
 from streamlog.streams.running.store_reader import StoreReader
 from streamlog.streams.steps.joins.join_keys import KeyEncoder
@@ -55,7 +56,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
     def __init__(self, program: Program, spec: StoreSpec, is_global: bool = False) -> None:
         self._program = program
         self._spec = spec
-        self._results = program.results_of(spec)
+        self._results = program.results.get(spec.name, handed_on)
         self._read = StoreReader(program, spec, is_global).read
         self._has_plain_keys = spec.key_format.name in ("str", "bytes")
 

@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, cast
+from typing import TYPE_CHECKING, Any
 
 from streamlog.schemas import frames
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.expressions import ColumnFunction, Selector
-from streamlog.streams.rows.formats import Bytes, Format, key_converter, written_format
+from streamlog.streams.rows.expressions import Selector
+from streamlog.streams.rows.formats import Format, key_converter, written_format
 from streamlog.streams.rows.schema_formats import SchemaFormat
-from streamlog.streams.rows.topology import VALUES, Node, Operate
-from streamlog.streams.steps.evaluation import computed, filled, kept
+from streamlog.streams.rows.topology import Node
+from streamlog.streams.steps.sink import converted, sink_node
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
@@ -33,17 +33,6 @@ def schema_sink(
         read_key: The format that the keys have.
         written_key: The format to convert them to, or None to write them as they are.
     """
-    chosen = None if isinstance(topic, str) else ColumnFunction(topic, "to")
-    fixed_topic = cast(str, topic)  # used only if `chosen` is None
-
-    def each(
-        task: Task, convert: Callable[[Any], Any], given: list[Any], rows: RowBatch, *others: Bytes
-    ) -> Any:
-        def fill(results: list[Any], values: Any) -> None:
-            results.extend(None if value is None else convert(value) for value in values)
-
-        failed: set[int] = set()
-        return kept([filled(task, fill, given, rows, node, failed), *others], rows, failed)
 
     def value_encoder(name: str) -> Callable[[Any], Any]:
         if isinstance(format, SchemaFormat) and not format.has_input_subject:
@@ -54,7 +43,7 @@ def schema_sink(
     def write(task: Task, name: str, rows: RowBatch) -> None:
         values, is_copy = rows.encoded, rows.encoded is not None and not converts
         if values is None or converts:
-            (values,), rows = each(task, value_encoder(name), rows.shown, rows)
+            (values,), rows = converted(task, value_encoder(name), rows.shown, rows, node)
         if isinstance(format, SchemaFormat) and (is_copy or format.has_input_subject):
             values, _ = format.adopted(name, values)
         keys, headers = rows.keys, rows.headers
@@ -62,7 +51,7 @@ def schema_sink(
             read_key.check_one_context(name)
         if isinstance(written_key, SchemaFormat):
             convert = key_converter(read_key, written_key.output_key_encoder(name))
-            (keys, values), rows = each(task, convert, read_key.decodable(rows), rows, values)
+            (keys, values), rows = converted(task, convert, read_key.decodable(rows), rows, node, values)
             headers = rows.headers and [frames.without_header(own, frames.KEY_HEADER) for own in rows.headers]
             keys, headers = written_key.with_id_headers(keys, headers)
         elif isinstance(registered := read_key.base, SchemaFormat):
@@ -73,24 +62,6 @@ def schema_sink(
             values, headers = format.with_id_headers(values, headers)
         task.sends.append(OutputRecords(name, keys, values, rows.timestamps, headers=headers))
 
-    def open(task: Task) -> Operate:
-        def write_each(rows: RowBatch) -> None:
-            assert chosen is not None
-            topics, rows = computed(task, chosen, task.owned(node, rows), node)
-            for name in dict.fromkeys(topics):
-                if name is not None:
-                    write(task, str(name), rows.where([topic == name for topic in topics]))
-
-        return (lambda rows: write(task, fixed_topic, rows)) if chosen is None else write_each
-
-    node = Node(
-        "to",
-        [parent],
-        open,
-        detail=repr(topic) if chosen is None else chosen,
-        asks=[VALUES] if converts or chosen is not None else [],
-        is_by_row=True,
-        modifies=chosen is not None and chosen.modifies,
-        arguments=described(key=written_key, value=format if converts else None),
-    )
+    arguments = described(key=written_key, value=format if converts else None)
+    node = sink_node(parent, topic, write, converts, arguments)
     return node

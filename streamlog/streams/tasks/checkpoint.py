@@ -165,11 +165,11 @@ def _message_bytes_max(cluster: Cluster, topic: str) -> int:
 class Checkpoints:
     """The checkpoints of one application. Their state store is opened when it is first needed."""
 
-    def __init__(self, program: Program, cluster: Cluster) -> None:
+    def __init__(self, program: Program, cluster: Cluster, is_off: bool = False) -> None:
         self._program, self._cluster = program, cluster
         self._clock = runtime_of(cluster).clock
         self._opened: StateStore | None = None
-        self._is_off = False
+        self._is_off = is_off
 
     def load(self, fold: LoggedStore, first_offset: int, end_offset: int) -> int:
         """Fill a store from its checkpoint, if there is one, and return the offset to read its log from."""
@@ -221,10 +221,6 @@ class Checkpoints:
             opened.write(self._records(fold, prefix), stale)
         except (StorageError, SerializationError) as error:  # a table's rows need not be storable
             self._give_up(error)
-
-    def switch_off(self) -> None:
-        """Stop writing and loading checkpoints."""
-        self._is_off = True
 
     def clear(self) -> None:
         """Delete all checkpoints."""

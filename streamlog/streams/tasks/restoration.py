@@ -52,7 +52,7 @@ def restore(
         if node.store is None:
             continue
         topic = node.store.source_topic
-        place = TopicPartition(topic or program.changelog(node.store.name) or "", task.partition)
+        place = TopicPartition(program.log_topic(node.store), task.partition)
         before = folds.get(node.store.name)
         fold = folds[node.store.name] = before or LoggedStore(node.store, task.store(node.store), place)
         if topic is None:
