@@ -6,22 +6,6 @@
 A log is the content that was read from a file. A file continues the longest log that it begins with, unless
 another file still holds that log. A file that only repeats the beginning of a log is a copy and is not read.
 Any other file is a new log. Names count only where content proves too little; see `Logs._may_continue`.
-
-Each numbered field of the source's position is a log. Earlier releases stored only the first four entries.
-
-    path, inode    its file; the inode is 0 once that file has other content
-    marks          the first and the latest positions, each with a digest of the bytes before it
-    head           the size and checksum of its first bytes
-    checksum       the size and checksum of all that was read, unless an earlier release read a part of it
-    line_sums      a short checksum of each line in the head
-    name, since    the path that it had before rotation, and when the source began to read that path
-    written        the file's modification times when it was first seen and last read
-    copy           set if its file is a copy, which is never read
-    copied         the modification time of the latest copy that rotation made
-    superseded     when a later log began with all of its content, which is then only a common header
-    finished       the modification time and size at which its rotated file was read to the end, and when
-    unfinished     set if its file ended in an incomplete record when it was last read
-    gone           set once the search for its file has ended
 """
 
 from __future__ import annotations
@@ -30,8 +14,10 @@ import os
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from zlib import crc32
+
+import msgspec
 
 from streamlog.connectors.files.file_content import (
     HEAD_BYTES,
@@ -49,9 +35,9 @@ from streamlog.connectors.files.file_names import (
     COMPRESSED,
     has_rotation_suffix,
     is_named_after,
+    masked_name,
     names_before_rotation,
     series_of,
-    shape_of,
     stem_of,
     stems_in,
 )
@@ -74,23 +60,67 @@ TRUNCATION_NS: Final = 60 * 10**9
 COMPARED_BYTES_MAX: Final = 1 << 20
 """The size up to which a log is compared in full whenever its file grows."""
 
-Log = dict[str, Any]
+
+class Checksum(NamedTuple):
+    """The CRC-32 of a log's first `size` bytes."""
+
+    size: int
+    crc: int
 
 
-def last_mark(log: Log) -> Mark:
-    """Return the mark up to which a log has been read."""
-    return Mark(*log["marks"][-1])
+NO_CHECKSUM: Final = Checksum(0, 0)
 
 
-def last_checksum(log: Log) -> int | None:
-    """Return the checksum of all that was read from a log, if it is known."""
-    size, checksum = log.get("checksum", (0, 0))
-    return checksum if size == last_mark(log).position else None
+class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removeprefix("is_")):
+    """A numbered field of the source's position. Earlier releases stored only the first three attributes."""
+
+    path: str
+    inode: int  # 0 once its file has other content
+    marks: list[Mark]  # the first and the latest positions
+    head: Checksum = NO_CHECKSUM
+    checksum: Checksum = NO_CHECKSUM  # of all that was read, unless an earlier release read a part of it
+    line_sums: str | None = None  # a short checksum of each line in the head
+    name: str = ""  # the path that it had before rotation
+    since: int | None = None  # when the source began to read that path
+    written: tuple[int, ...] = ()  # the file's modification times when it was first seen and last read
+    copied: int | None = None  # the modification time of the latest copy that rotation made
+    superseded: int | None = None  # when a later log began with all of it, so that it is only a common header
+    finished: tuple[int, ...] = ()  # its rotated file's modification time and size at its end, and the time
+    is_copy: bool = False  # its file is a copy, which is never read
+    is_unfinished: bool = False  # its file ended in an incomplete record when it was last read
+    is_gone: bool = False  # the search for its file has ended
+    parser: dict[str, Any] = {}  # the state of `CsvRecords` or `PatternRecords`, stored at the top level
+
+    @classmethod
+    def from_stored(cls, stored: Mapping[str, Any]) -> Log:
+        parser = {key: value for key, value in stored.items() if key not in cls.__struct_encode_fields__}
+        return msgspec.convert({**stored, "parser": parser}, cls)
+
+    def stored(self) -> dict[str, Any]:
+        fields: dict[str, Any] = msgspec.to_builtins(self)
+        return {**fields.pop("parser", {}), **fields}
+
+    @property
+    def last_mark(self) -> Mark:
+        """The mark up to which the log has been read."""
+        return self.marks[-1]
+
+    @property
+    def last_checksum(self) -> int | None:
+        """The checksum of all that was read, if it is known."""
+        return self.checksum.crc if self.checksum.size == self.last_mark.position else None
+
+    def set_head(self, content: bytes) -> None:
+        """Set `head` and `line_sums` from the log's first bytes, if there are any."""
+        size = min(len(content), HEAD_BYTES)
+        size -= size % HEAD_STEP if size > HEAD_STEP else 0
+        if size:
+            self.head, self.line_sums = Checksum(size, crc32(content[:size])), _line_checksums(content[:size])
 
 
 def holds(file: ListedFile, log: Log) -> bool:
     """Return whether a file begins with the bytes that were read from a log."""
-    position, expected = last_mark(log)
+    position, expected = log.last_mark
     return not position or (
         digests_at(file, [position]).get(position) == expected and not _differs_earlier(file, log)
     )
@@ -98,35 +128,29 @@ def holds(file: ListedFile, log: Log) -> bool:
 
 def _differs_earlier(file: ListedFile, log: Log) -> bool:
     """Return whether a file that matches a log's last mark has other content before it."""
-    position, checksum = last_mark(log).position, last_checksum(log)
-    if position <= MARK_BYTES or file.modified_ns == log.get("written", [None])[-1]:
+    position, checksum = log.last_mark.position, log.last_checksum
+    if position <= MARK_BYTES or file.modified_ns in log.written[-1:]:
         return False
     if checksum is None or COMPARED_BYTES_MAX < position < file.size:
-        position, checksum = log.get("head", (0, 0))
+        position, checksum = log.head
     return checksum_of(file, position) != checksum
-
-
-def is_rotated(log: Log) -> bool:
-    """Return whether a log has left the path at which it was written."""
-    return bool(log["path"] != log["name"] or has_rotation_suffix(log["path"]))
 
 
 class Logs:
     """The logs of one source, by number.
 
     Attributes:
-        position: The source's position.
+        position: The source's position, whose logs may be out of date.
         by_number: The logs.
     """
 
     def __init__(self, position: Mapping[str, Any], reports: Reports) -> None:
         self.position = TrackedPosition(position)
-        self.by_number: dict[str, Log] = {
-            number: position[number] for number in sorted(filter(str.isdecimal, position), key=int)
-        }
+        numbers = sorted(filter(str.isdecimal, position), key=int)
+        self.by_number = {number: Log.from_stored(position[number]) for number in numbers}
         self._reports = reports
         self._last_number = max(map(int, self.by_number), default=0)
-        self._by_inode = {log["inode"]: number for number, log in self.by_number.items() if log["inode"]}
+        self._by_inode = {log.inode: number for number, log in self.by_number.items() if log.inode}
         self._files: dict[int, ListedFile] = {}
         """The files of the current scan, by inode."""
         self._origins: Mapping[str, tuple[str, int]] = {}
@@ -138,13 +162,13 @@ class Logs:
         self._by_name: dict[tuple[str, str], set[str]] = {}
         """The homeless logs, by the directory and stem of their last path."""
         self._by_stem: dict[tuple[str | None, str], dict[str, deque[ListedFile]]] = {}
-        """The newest files by directory (None for all), stem and shape. It is filled on first use."""
+        """The newest files by directory (None for all), stem and masked name. It is filled on first use."""
         self._rotated: dict[str, set[str]] = {}
         """The logs that have left their path, by that path."""
-        latest = {log["path"]: log for log in self.by_number.values()}
+        latest = {log.path: log for log in self.by_number.values()}
         for number, log in self.by_number.items():
-            if "name" not in log:  # an earlier release has stored it
-                self.update(number, name=log["path"], gone=latest[log["path"]] is not log or None)
+            if not log.name:  # an earlier release has stored it
+                self.edit(number).name, log.is_gone = log.path, latest[log.path] is not log
 
     def __getitem__(self, number: str) -> Log:
         return self.by_number[number]
@@ -156,32 +180,28 @@ class Logs:
     def is_copy(self, file: ListedFile) -> bool:
         """Return whether a file is a copy whose content has all been read from the original."""
         number = self.of_file(file)
-        return number is not None and "copy" in self[number]
+        return number is not None and self[number].is_copy
 
-    def update(self, number: str, **entries: Any) -> None:
-        """Set entries of a log. None removes an entry."""
-        log = self[number]
-        for name, value in entries.items():
-            if value is None:
-                log.pop(name, None)
-            else:
-                log[name] = value
+    def edit(self, number: str) -> Log:
+        """Return a log for the caller to change, and have it stored with the next position."""
         self.position.changed.add(number)
+        return self[number]
+
+    def updated_position(self) -> TrackedPosition:
+        """Write the changed logs to `position`, and return it."""
+        for number in self.position.changed & self.by_number.keys():
+            self.position[number] = self[number].stored()
+        return self.position
 
     def advance(
         self, number: str, position: int, before: bytes, head: bytes, checksum: int | None, modified_ns: int
     ) -> None:
         """Move a log's position. `before` holds the bytes that precede it, and `head` the log's first bytes."""
-        log = self[number]
-        marks = log["marks"]
-        self.update(
-            number,
-            marks=[*marks[:1], *marks[1:][2 - MARKS_MAX :], [position, digest(before)]],
-            written=[log["written"][0], modified_ns],
-            checksum=None if checksum is None else [position, checksum],
-            superseded=None,
-            **_describe_head(head),
-        )
+        log = self.edit(number)
+        log.marks = [*log.marks[:1], *log.marks[1:][2 - MARKS_MAX :], Mark(position, digest(before))]
+        log.written, log.superseded = (log.written[0], modified_ns), None
+        log.checksum = NO_CHECKSUM if checksum is None else Checksum(position, checksum)
+        log.set_head(head)
 
     # -- scans -----------------------------------------------------------------------------------------------
 
@@ -197,7 +217,7 @@ class Logs:
             number = self.of_file(file)
             if number is None:
                 continue
-            path = self[number]["path"]
+            path = self[number].path
             # Rotation never moves a log back, so that is probably a new file in a reused inode.
             if path == file.path or not is_named_after(path, file.path):
                 self._homeless.discard(number)
@@ -215,19 +235,19 @@ class Logs:
             self._index(number)
         self._rotated = {}
         for number, log in self.by_number.items():
-            if log["path"] != log["name"]:
-                self._rotated.setdefault(log["name"], set()).add(number)
+            if log.path != log.name:
+                self._rotated.setdefault(log.name, set()).add(number)
 
     def missing(self) -> set[str]:
         """Return the logs that have lost their file, and whose search has not ended."""
-        return {number for number in self._homeless if "gone" not in self[number]}
+        return {number for number in self._homeless if not self[number].is_gone}
 
     def give_up(self, number: str) -> bool:
         """End the search for a log's file. Return whether that file may have had unread lines."""
-        log = self[number]
-        self.update(number, gone=True)
-        was_copied = "copied" in log and log["written"][1] - log["copied"] < TRUNCATION_NS
-        return not (is_rotated(log) or was_copied or "copy" in log)
+        log = self.edit(number)
+        log.is_gone = True
+        was_copied = log.copied is not None and log.written[1] - log.copied < TRUNCATION_NS
+        return not (log.path != log.name or has_rotation_suffix(log.path) or was_copied or log.is_copy)
 
     def evict(self, unreadable: tuple[str, ...]) -> None:
         """Evict the oldest logs whose files were deleted.
@@ -236,11 +256,11 @@ class Logs:
         logs below the `unreadable` paths.
         """
         if self._files:
-            gone = [number for number in self._homeless if not self[number]["path"].startswith(unreadable)]
+            gone = [number for number in self._homeless if not self[number].path.startswith(unreadable)]
             for number in sorted(gone, key=int)[:-GONE_MAX]:
-                self._by_inode.pop(self.by_number.pop(number)["inode"], None)
+                self._by_inode.pop(self.by_number.pop(number).inode, None)
                 self._homeless.remove(number)
-                del self.position[number]
+                self.position.pop(number, None)
                 self.position.changed.add(number)
 
     def _verify(self, file: ListedFile) -> bool:
@@ -248,26 +268,26 @@ class Logs:
         number = self.of_file(file)
         if number is not None:
             log = self[number]
-            is_reused = file.path.endswith(COMPRESSED) and not log["path"].endswith(COMPRESSED)
+            is_reused = file.path.endswith(COMPRESSED) and not log.path.endswith(COMPRESSED)
             # A file that was listed as empty may have been given the same first lines since.
-            was_emptied = not file.size and last_mark(log).position and file not in self._verified
+            was_emptied = not file.size and log.last_mark.position and file not in self._verified
             if is_reused or not holds(file, log) or (was_emptied and os.path.getsize(file.path)):
                 self._detach(number)
                 return False
         self._verified.add(file)
         return True
 
-    def _detach(self, number: str) -> None:
-        self._by_inode.pop(self[number]["inode"], None)
-        self.update(number, inode=0)
+    def _detach(self, number: str, is_gone: bool = False) -> None:
+        log = self.edit(number)
+        self._by_inode.pop(log.inode, None)
+        log.inode, log.is_gone = 0, is_gone or log.is_gone
         self._homeless.add(number)
         self._index(number)
 
     def _index(self, number: str) -> None:
-        size, checksum = self[number].get("head", (0, 0))
-        self._by_head.setdefault(size, {}).setdefault(checksum, set()).add(number)
-        path = self[number]["path"]
-        self._by_name.setdefault((os.path.dirname(path), stem_of(path)), set()).add(number)
+        log = self[number]
+        self._by_head.setdefault(log.head.size, {}).setdefault(log.head.crc, set()).add(number)
+        self._by_name.setdefault((os.path.dirname(log.path), stem_of(log.path)), set()).add(number)
 
     # -- identification --------------------------------------------------------------------------------------
 
@@ -291,8 +311,8 @@ class Logs:
             self._attach(own, file)  # it may become a copy, so it is identified again before it is read
             return None, None
         number, is_complete = self._longest(file, head, own)
-        log = self[number] if number is not None and last_mark(self[number]).position else None
-        is_known = log is not None and number == own and (is_complete or log["path"] == file.path)
+        log = self[number] if number is not None and self[number].last_mark.position else None
+        is_known = log is not None and number == own and (is_complete or log.path == file.path)
         original = None if is_known else self._original(file)
         if original is not None:
             self.identify(original)
@@ -304,13 +324,13 @@ class Logs:
         if number is None:
             self._mark_superseded(file, head)
         elif number != own and not self._is_related(file, self[number]):
-            path, size = self[number]["path"], last_mark(self[number]).position
+            path, size = self[number].path, self[number].last_mark.position
             message = f"begins with the {size} bytes that were read from {path}, so they are not read again"
             self._reports.warn(file.path, message)
         number = self._attach(number, file)
-        if "line_sums" not in self[number]:
-            self.update(number, **_describe_head(head[: last_mark(self[number]).position]))
-        return None if "copy" in self[number] else number, None
+        if self[number].line_sums is None:
+            self.edit(number).set_head(head[: self[number].last_mark.position])
+        return None if self[number].is_copy else number, None
 
     def may_hold(self, file: ListedFile, number: str) -> bool:
         """Return whether a file outside the scan continues a homeless log, or is its short copy."""
@@ -321,11 +341,8 @@ class Logs:
 
     def _is_settled(self, log: Log, file: ListedFile) -> bool:
         """Return whether a file that holds a log cannot be anything else, as when it has only grown."""
-        return (
-            log["path"] == file.path
-            and "line_sums" in log
-            and not log.keys() & {"copy", "superseded", "gone"}
-        )
+        is_doubtful = log.is_copy or log.is_gone or log.superseded is not None
+        return log.path == file.path and log.line_sums is not None and not is_doubtful
 
     def _longest(self, file: ListedFile, head: bytes, own: str | None) -> tuple[str | None, bool]:
         """Return the longest log that a file can continue, and whether the file ends with that log."""
@@ -334,15 +351,15 @@ class Logs:
             directory = os.path.dirname(file.path)
             stems = (stem_of(file.path), *stems_in(file.path))
             nearby = {number for stem in stems for number in self._by_name.get((directory, stem), ())}
-            found = self._longest_of(file, {n for group in groups for n in group & nearby}, own)
-            if found[0] not in (None, own):
-                return found
+            longest = self._longest_of(file, {n for group in groups for n in group & nearby}, own)
+            if longest[0] not in (None, own):
+                return longest
         return self._longest_of(file, set().union(*groups), own)
 
     def _longest_of(self, file: ListedFile, numbers: set[str], own: str | None) -> tuple[str | None, bool]:
         numbers &= self._homeless
         marks = {
-            number: last_mark(self[number])
+            number: self[number].last_mark
             for number in (numbers if own is None else {*numbers, own})
             if self._may_continue(file, self[number])
         }
@@ -352,9 +369,9 @@ class Logs:
         matches = []
         for number, (position, expected) in marks.items():
             log, is_complete = self[number], position + 1 not in digests
-            has_moved = number != own or log["path"] != file.path
-            is_closed = "copy" in log or (has_moved and file.modified_ns >= log.get("superseded", 1 << 64))
-            if digests.get(position) == expected and (is_complete or not is_closed):
+            has_moved = number != own or log.path != file.path
+            is_superseded = has_moved and log.superseded is not None and file.modified_ns >= log.superseded
+            if digests.get(position) == expected and (is_complete or not (log.is_copy or is_superseded)):
                 rank = position, number == own, self._is_related(file, log), int(number)
                 matches.append((rank, number, is_complete))
         for _, number, is_complete in sorted(matches, reverse=True):
@@ -364,17 +381,15 @@ class Logs:
 
     def _may_continue(self, file: ListedFile, log: Log) -> bool:
         """Return whether equal content would prove that a file continues a log. A few bytes alone do not."""
-        position = last_mark(log).position
-        if file.inode == log["inode"] or position >= MARK_BYTES:
+        position = log.last_mark.position
+        if file.inode == log.inode or position >= MARK_BYTES:
             return True
-        if is_named_after(file.path, log["path"]):
-            return position > 0 or "gone" not in log
-        return position > 0 and "gone" not in log and _is_renumbered(file, log)
+        if is_named_after(file.path, log.path):
+            return position > 0 or not log.is_gone
+        return position > 0 and not log.is_gone and _is_renumbered(file, log)
 
     def _is_related(self, file: ListedFile, log: Log) -> bool:
-        return file.path == log["path"] or any(
-            is_named_after(file.path, log[key]) for key in ("path", "name")
-        )
+        return file.path == log.path or any(is_named_after(file.path, path) for path in (log.path, log.name))
 
     def _original(self, file: ListedFile) -> ListedFile | None:
         """Return a file that this one is named after, and whose beginning it only repeats."""
@@ -389,9 +404,9 @@ class Logs:
         if not self._by_stem:
             for other in sorted(self._files.values()):
                 for directory in (os.path.dirname(other.path), None):
-                    by_shape = self._by_stem.setdefault((directory, stem_of(other.path)), {})
-                    by_shape.setdefault(shape_of(other.path), deque(maxlen=ORIGINALS_MAX)).appendleft(other)
-        found = dict.fromkeys(
+                    by_mask = self._by_stem.setdefault((directory, stem_of(other.path)), {})
+                    by_mask.setdefault(masked_name(other.path), deque(maxlen=ORIGINALS_MAX)).appendleft(other)
+        candidates = dict.fromkeys(
             other
             for directory in (os.path.dirname(file.path), None)
             for stem in reversed(stems_in(file.path))
@@ -399,7 +414,9 @@ class Logs:
             for other in series
         )
         return (
-            other for other in found if other.inode != file.inode and is_named_after(file.path, other.path)
+            other
+            for other in candidates
+            if other.inode != file.inode and is_named_after(file.path, other.path)
         )
 
     def _is_short_copy(self, file: ListedFile, head: bytes, log: Log) -> bool:
@@ -408,14 +425,14 @@ class Logs:
         Only some of the content can be compared. But unlike an earlier or a later log with the same first
         lines, such a copy was written while the log was growing.
         """
-        if "line_sums" not in log or not log["written"][0] <= file.modified_ns <= log["written"][1]:
+        if log.line_sums is None or not log.written[0] <= file.modified_ns <= log.written[1]:
             return False
-        lines = _line_checksums(head[: log["head"][0]])
-        if not _is_rotation_of(file.path, log) or not log["line_sums"].startswith(lines):
+        lines = _line_checksums(head[: log.head.size])
+        if not _is_rotation_of(file.path, log) or not log.line_sums.startswith(lines):
             return False
-        if len(head) >= log["head"][0] and crc32(head[: log["head"][0]]) != log["head"][1]:
+        if len(head) >= log.head.size and crc32(head[: log.head.size]) != log.head.crc:
             return False
-        marks = dict(log["marks"])
+        marks = dict(log.marks)
         digests = digests_at(file, marks)
         return len(digests) < len(marks) and digests.items() <= marks.items()
 
@@ -426,7 +443,7 @@ class Logs:
                 self._record_copy(file, head, end_of(file), number)
                 self._reports.warn(
                     file.path,
-                    f"seems to be a copy of {self[number]['path']} from before that was truncated, so it is not "
+                    f"seems to be a copy of {self[number].path} from before that was truncated, so it is not "
                     "read; if it is a different log, its lines are missing",
                 )
                 return True
@@ -451,75 +468,64 @@ class Logs:
         """Give a copy its own log once its content has been read, so that it can outlive the original."""
         own = self.of_file(file)
         if original is not None:
-            first, last = self[original]["written"]
-            self.update(original, written=[min(first, file.modified_ns), last])
-            if _is_rotation_of(file.path, self[original]):
-                self.update(original, copied=file.modified_ns)
-        if original is not None and end.position <= last_mark(self[original]).position:
-            number = self._attach(own if self.is_copy(file) else None, file)
-            self.update(number, marks=[[0, ""], list(end)], copy=True, **_describe_head(head))
+            log = self.edit(original)
+            log.written = min(log.written[0], file.modified_ns), log.written[1]
+            if _is_rotation_of(file.path, log):
+                log.copied = file.modified_ns
+        if original is not None and end.position <= self[original].last_mark.position:
+            log = self.edit(self._attach(own if self.is_copy(file) else None, file))
+            log.marks, log.is_copy = [Mark(0, ""), end], True
+            log.set_head(head)
         elif own is not None:
-            self._detach(own)
-            self.update(own, gone=True)
+            self._detach(own, is_gone=True)
 
     def _mark_superseded(self, file: ListedFile, head: bytes) -> None:
         """Find the rotated logs that consist only of the lines with which the next log at their path begins."""
         for number in self._rotated.get(self._origins.get(file.path, (file.path, 0))[0], ()):
             log = self[number]
-            if "superseded" in log or not _is_rotation_of(log["path"], log):
+            if log.superseded is not None or not _is_rotation_of(log.path, log):
                 continue
-            size, checksum = log.get("head", (0, None))
-            if crc32(head[:size]) == checksum and holds(file, log):
-                self.update(number, superseded=file.modified_ns)
+            if log.head.size and crc32(head[: log.head.size]) == log.head.crc and holds(file, log):
+                self.edit(number).superseded = file.modified_ns
 
     def _attach(self, number: str | None, file: ListedFile) -> str:
         """Make a file the holder of a log, or of a new log. Return the log's number."""
         own = self.of_file(file)
         if own is not None and own != number:
-            self._detach(own)
-            self.update(own, gone=True)
+            self._detach(own, is_gone=True)
         name, since = self._origins.get(file.path, (file.path, None))
         if number is None:
             self._last_number += 1
             number = str(self._last_number)
-            self.by_number[number] = self.position[number] = {"inode": 0, "marks": [[0, ""]], "name": name}
-        log = self[number]
-        self._by_inode.pop(log["inode"], None)
+            self.by_number[number] = Log(file.path, 0, [Mark(0, "")], name=name)
+        log = self.edit(number)
+        self._by_inode.pop(log.inode, None)
         self._by_inode[file.inode] = number
         self._homeless.discard(number)
-        if is_named_after(file.path, log["name"]):
-            name = log["name"]
-        self.update(number, path=file.path, inode=file.inode, name=name, gone=None, finished=None)
+        if is_named_after(file.path, log.name):
+            name = log.name
+        log.path, log.inode, log.name, log.is_gone, log.finished = file.path, file.inode, name, False, ()
         if name != file.path:
             self._rotated.setdefault(name, set()).add(number)
-        if "written" not in log or not (last_mark(log).position or "copied" in log):
-            log["written"] = [file.modified_ns, file.modified_ns]
-        if since is not None:
-            log.setdefault("since", since)
+        if not log.written or (not log.last_mark.position and log.copied is None):
+            log.written = file.modified_ns, file.modified_ns
+        if log.since is None:
+            log.since = since
         return number
 
 
 def _is_rotation_of(path: str, log: Log) -> bool:
-    name = os.path.basename(log["name"]).removesuffix(".tmp")
+    name = os.path.basename(log.name).removesuffix(".tmp")
     other = os.path.basename(path)
     return name in names_before_rotation(other) or (other.startswith(name) and bool(series_of(other, name)))
 
 
 def _is_renumbered(file: ListedFile, log: Log) -> bool:
     """Return whether rotation may have renamed and then compressed a log, as from app.1.log to app.2.log.gz."""
-    if not file.path.endswith(COMPRESSED) or log["path"].endswith(COMPRESSED):
+    if not file.path.endswith(COMPRESSED) or log.path.endswith(COMPRESSED):
         return False
-    old, new = (set(names_before_rotation(os.path.basename(path))) for path in (log["path"], file.path))
-    return _is_rotation_of(file.path, log) or (bool(old & new) and file.modified_ns in log.get("written", ()))
-
-
-def _describe_head(content: bytes) -> dict[str, Any]:
-    """Return the `head` and `line_sums` entries of a log that begins with `content`."""
-    size = min(len(content), HEAD_BYTES)
-    size -= size % HEAD_STEP if size > HEAD_STEP else 0
-    return (
-        {"head": [size, crc32(content[:size])], "line_sums": _line_checksums(content[:size])} if size else {}
-    )
+    old, new = (set(names_before_rotation(os.path.basename(path))) for path in (log.path, file.path))
+    return _is_rotation_of(file.path, log) or (bool(old & new) and file.modified_ns in log.written)
 
 
 def _line_checksums(content: bytes) -> str:

@@ -65,7 +65,7 @@ def stems_in(path: str) -> list[str]:
     return [name[: end.start()] for end in _BOUNDARY.finditer(name, 1)]
 
 
-def shape_of(path: str) -> str:
+def masked_name(path: str) -> str:
     """Return a file's name with its decimal and hexadecimal numbers masked."""
     return _NUMBERS.sub("#", os.path.basename(path))
 
@@ -78,7 +78,7 @@ def is_named_after(path: str, other: str) -> bool:
     return (
         _length(path) > _length(other)
         and stem_of(other) in stems_in(path)
-        and shape_of(path) != shape_of(other)
+        and masked_name(path) != masked_name(other)
     )
 
 

@@ -16,7 +16,7 @@ from typing import BinaryIO, Final, NamedTuple
 from zlib import crc32
 
 from streamlog.connectors.files.file_content import CHUNK_BYTES, HEAD_BYTES, MARK_BYTES, digest, open_listed
-from streamlog.connectors.files.file_identity import Logs, last_checksum, last_mark
+from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split, lines
 from streamlog.connectors.files.file_reports import Reports
@@ -94,8 +94,8 @@ class FileReader:
         self.splits_lines = rules.split is lines
         self.continues_line = False
         self._reports = reports
-        self.start = self.position = last_mark(logs[number]).position
-        self._checksum = last_checksum(logs[number])
+        self.start = self.position = logs[number].last_mark.position
+        self._checksum = logs[number].last_checksum
         self._head = b""
         """The log's first bytes, unless an earlier pass has consumed all of them."""
         self._before = b""
@@ -125,7 +125,7 @@ class FileReader:
             else:
                 file.seek(self.position - MARK_BYTES)
                 self._before = file.read(MARK_BYTES)
-            if digest(self._before) != last_mark(self._logs[self._number]).digest:
+            if digest(self._before) != self._logs[self._number].last_mark.digest:
                 raise FileNotFoundError(f"{self._path} was truncated after the scan")
             self.continues_line = not self._before.endswith(b"\n") and self.position > 0
             has_more = True

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
-from streamlog.connectors.files.file_identity import Log, Logs, last_mark
+from streamlog.connectors.files.file_identity import Log, Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing, reading_order, reason_of
 from streamlog.connectors.files.file_names import stem_of
 from streamlog.connectors.files.file_reader import FileReader, Rules, Segment
@@ -273,7 +273,7 @@ class FileSource:
         number = self._logs.of_file(file)
         is_read = self._done.get(file.path) == file and file.path not in self.unfinished
         if number is not None and is_read and self._is_older(file, QUIET_MS):
-            self._logs.update(number, finished=[file.modified_ns, file.size, self._clock.wall_ms()])
+            self._logs.edit(number).finished = file.modified_ns, file.size, self._clock.wall_ms()
 
     def _report_copies(self, age_ms: int) -> None:
         """Warn about the copies that are not part of a rotation in progress."""
@@ -290,8 +290,8 @@ class FileSource:
     def _report_incomplete_documents(self) -> None:
         """Warn about idle files that end inside a document, which may hold any number of records."""
         for path in sorted(self.unfinished) if self._options.format == "json" else ():
-            log = self._logs.by_number.get(self._logs.of_file(self._files[path]) or "", {})
-            if "unfinished" in log and self._is_older(self._files[path], FINISHED_MS):
+            log = self._logs.by_number.get(self._logs.of_file(self._files[path]) or "")
+            if log is not None and log.is_unfinished and self._is_older(self._files[path], FINISHED_MS):
                 self._reports.warn(path, "ends in incomplete or invalid JSON, which has not been read")
 
     def _report_missing(self, listing: Listing) -> None:
@@ -299,14 +299,14 @@ class FileSource:
         missing = self._logs.missing()
         lost = missing & self._missing
         moving = self._rotated_files.moving_stems() if lost else set()
-        lost = {number for number in lost if stem_of(self._logs[number]["name"]) not in moving}
+        lost = {number for number in lost if stem_of(self._logs[number].name) not in moving}
         for number in sorted(lost, key=int):
             log = self._logs[number]
-            path, size = log["path"], last_mark(log).position
+            path, size = log.path, log.last_mark.position
             may_have_more = self._logs.give_up(number)
             if path.startswith(tuple(listing.unreadable)):
                 continue
-            if "unfinished" in log:
+            if log.is_unfinished:
                 self._reports.warn(
                     path, f"has disappeared, and the incomplete line after byte {size} is lost"
                 )
@@ -336,7 +336,7 @@ class FileSource:
         self._segments = []
 
     def _position(self) -> Mapping[str, Any]:
-        position, summary = self._logs.position, self._reports.summary()
+        position, summary = self._logs.updated_position(), self._reports.summary()
         if position.get(SKIPPED_FIELD, []) != summary:
             position.changed.add(SKIPPED_FIELD)
             position[SKIPPED_FIELD] = summary
@@ -377,7 +377,7 @@ class FileSource:
             return
         is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
         log = self._logs[number]
-        has_moved = log["name"] != path
+        has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
         split = self._splitter(file, log, is_finished)
@@ -397,8 +397,8 @@ class FileSource:
             is_first = False
             yield segment
         self._reports.clear_file(path)
-        if bool(reader.remainder.strip()) != ("unfinished" in log):
-            self._logs.update(number, unfinished=bool(reader.remainder.strip()) or None)
+        if bool(reader.remainder.strip()) != log.is_unfinished:
+            self._logs.edit(number).is_unfinished = not log.is_unfinished
         if reader.remainder:
             self.unfinished.add(path)
             if is_first and options.format is None:
@@ -414,8 +414,8 @@ class FileSource:
         if options.format == "json":
             return json_documents(warn, options.envelopes)
         if options.format == "csv":
-            records = CsvRecords(log, options.csv, warn, is_finished)
-            if last_mark(log).position and "layout" not in log:  # the file was read as plain lines so far
+            records = CsvRecords(log.parser, options.csv, warn, is_finished)
+            if log.last_mark.position and "layout" not in log.parser:  # it was read as plain lines so far
                 with open_listed(file) as content:
                     records.look(content.read(CHUNK_BYTES))
             return records
@@ -424,7 +424,7 @@ class FileSource:
             split = lines_from(options.first_line)
         if options.pattern is not None:
             return PatternRecords(
-                split, options.pattern, log, options.csv, warn, file.modified_ns // 1_000_000
+                split, options.pattern, log.parser, options.csv, warn, file.modified_ns // 1_000_000
             )
         return split
 

@@ -21,7 +21,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
-from streamlog.connectors.files.file_identity import Log, Logs, holds, last_mark
+from streamlog.connectors.files.file_identity import Log, Logs, holds
 from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing
 from streamlog.connectors.files.file_names import (
     COMPRESSED,
@@ -89,8 +89,8 @@ class RotatedFiles:
         by_name: dict[str, list[str]] = {file.path: [] for file in listing.files}
         by_name |= {path: [] for path in self._vacated_paths(listing)}
         for number, log in logs.by_number.items():
-            if log["name"] in by_name or not os.path.lexists(log["name"]):  # else the paths now exclude it
-                by_name.setdefault(log["name"], []).append(number)
+            if log.name in by_name or not os.path.lexists(log.name):  # else the paths now exclude it
+                by_name.setdefault(log.name, []).append(number)
         logs.begin_scan()
         logs.add_files(listing.files, done)
         origins: dict[str, tuple[str, int]] = {}
@@ -114,8 +114,8 @@ class RotatedFiles:
         missing, started = logs.missing(), logs.position[STARTED_FIELD]
         for name, files in candidates.items():
             numbers = by_name[name]
-            was_rotated = len(numbers) != 1 or any(n in missing or logs[n]["path"] != name for n in numbers)
-            began = min([started, *(logs[n]["written"][0] + 1 for n in numbers if "written" in logs[n])])
+            was_rotated = len(numbers) != 1 or any(n in missing or logs[n].path != name for n in numbers)
+            began = min([started, *(logs[n].written[0] + 1 for n in numbers if logs[n].written)])
             for file in files:
                 place = os.path.dirname(
                     file.path
@@ -126,16 +126,16 @@ class RotatedFiles:
                 ):
                     add(file, name, sinces[name])
         for file, number in self._of_missing_logs(listing, logs, by_name):
-            name = logs[number]["name"]
-            if "written" not in logs[number]:  # an earlier release did not record when it began
-                logs.update(number, since=min(sinces[name], file.modified_ns))
+            name = logs[number].name
+            if not logs[number].written:  # an earlier release did not record when it began
+                logs.edit(number).since = min(sinces[name], file.modified_ns)
             add(file, name, sinces[name])
-        moves = {(log["name"], log["path"]) for log in logs.by_number.values() if log["name"] != log["path"]}
+        moves = {(log.name, log.path) for log in logs.by_number.values() if log.name != log.path}
         moves |= {(origins[path][0], path) for path in found}
         moved = {name for name, _ in moves}
         inodes = {file.inode for file in (*listing.files, *found.values())}  # a path has several spellings
         for name in (file.path for file in listing.files if done.get(file.path) != file):
-            if name not in moved and not any(last_mark(logs[n]).position for n in by_name[name]):
+            if name not in moved and not any(logs[n].last_mark.position for n in by_name[name]):
                 for file in self._of_unread_log(name, listing, max(sinces[name], started), inodes):
                     add(file, name, sinces[name])
         for name, file in self._in_series(listing, {move for move in moves if move[0] in by_name}, found):
@@ -172,8 +172,8 @@ class RotatedFiles:
             home, base = os.path.split(name)
             homes.setdefault(home, {})[base] = name
             for number in numbers:
-                if logs[number]["path"] != name:
-                    archives.setdefault(home, set()).add(os.path.dirname(logs[number]["path"]))
+                if logs[number].path != name:
+                    archives.setdefault(home, set()).add(os.path.dirname(logs[number].path))
         found: dict[str, list[ListedFile]] = {}
         for home, names in homes.items():
             for path in sorted({home, *self._list(home).subdirectories, *archives.get(home, ())}):
@@ -244,7 +244,7 @@ class RotatedFiles:
     ) -> bool:
         """Return whether a file with a rotated name comes from a path that the source has been reading."""
         own = logs.of_file(file)
-        if own is not None and logs[own]["path"] == file.path:
+        if own is not None and logs[own].path == file.path:
             return True
         if file.modified_ns < since:
             return False
@@ -263,12 +263,12 @@ class RotatedFiles:
         by_home: dict[str, list[str]] = {}
         for number in sorted(logs.missing(), key=int):
             log = logs[number]
-            if log["name"] not in by_name:
+            if log.name not in by_name:
                 continue
-            file = listing.other_file(log["path"])
-            if file is None or file.inode != log["inode"]:
-                by_home.setdefault(os.path.dirname(log["name"]), []).append(number)
-            elif not _is_finished(file, log) or self._now_ns // 10**6 - log["finished"][2] < FOLLOW_MS:
+            file = listing.other_file(log.path)
+            if file is None or file.inode != log.inode:
+                by_home.setdefault(os.path.dirname(log.name), []).append(number)
+            elif not _is_finished(file, log) or self._now_ns // 10**6 - log.finished[2] < FOLLOW_MS:
                 yield file, number
         for home, numbers in by_home.items():
             parent = _parent(home)
@@ -283,11 +283,11 @@ class RotatedFiles:
     ) -> Iterator[tuple[ListedFile, str]]:
         """Yield the files of one directory that hold the given logs."""
         inodes = self._list(path).inodes
-        by_inode = {logs[number]["inode"] % INODES: number for number in numbers}
+        by_inode = {logs[number].inode % INODES: number for number in numbers}
         by_stem: dict[str, list[str]] = {}
         for number in sorted(numbers, key=int):
-            if is_home or os.path.basename(logs[number]["name"]) not in inodes:
-                by_stem.setdefault(stem_of(logs[number]["name"]), []).append(number)
+            if is_home or os.path.basename(logs[number].name) not in inodes:
+                by_stem.setdefault(stem_of(logs[number].name), []).append(number)
         for name, inode in inodes.items():
             related = [number for stem in stems_in(name) for number in by_stem.get(stem, ())]
             if is_home and name.endswith(COMPRESSED):
@@ -330,7 +330,7 @@ def _read(path: str, modified_ns: int | None) -> _Directory:
 
 
 def _is_finished(file: ListedFile, log: Log) -> bool:
-    return bool(log["path"] == file.path and log.get("finished", [])[:2] == [file.modified_ns, file.size])
+    return log.path == file.path and log.finished[:2] == (file.modified_ns, file.size)
 
 
 def _parent(path: str) -> str:
@@ -343,26 +343,26 @@ def _is_same(path: str, other: str) -> bool:
 
 def _since(logs: Logs, numbers: list[str], files: Iterable[ListedFile]) -> int:
     """Return the time from which a path's rotated files are read. Those that exist at first are left out."""
-    known = [logs[number]["since"] for number in numbers if "since" in logs[number]]
+    known = [since for number in numbers if (since := logs[number].since) is not None]
     if known:
-        return int(min(known))
+        return min(known)
     if not numbers and STARTED_FIELD in logs.position:  # the path has appeared since the first scan
         return int(logs.position[STARTED_FIELD])
     since = max((file.modified_ns + 1 for file in files), default=0)
     for number in numbers:
-        logs.update(number, since=since)
+        logs.edit(number).since = since
     return since
 
 
 def _may_hold(file: ListedFile, logs: Logs, number: str) -> bool:
     """Return whether an unlisted file holds a missing log."""
     log = logs[number]
-    is_named = stem_of(log["name"]) in stems_in(file.path)
-    if logs.of_file(file) not in (None, number) or file.modified_ns < log.get("written", [0])[0] - TICK_NS:
+    is_named = stem_of(log.name) in stems_in(file.path)
+    if logs.of_file(file) not in (None, number) or file.modified_ns < (log.written or (0,))[0] - TICK_NS:
         return False
-    if not last_mark(log).position:  # there is no content to compare, and inodes are reused
-        return is_named and file.inode == log["inode"]
-    if file.inode != log["inode"] and not is_named and not file.path.endswith(COMPRESSED):
+    if not log.last_mark.position:  # there is no content to compare, and inodes are reused
+        return is_named and file.inode == log.inode
+    if file.inode != log.inode and not is_named and not file.path.endswith(COMPRESSED):
         return False
     try:
         return logs.may_hold(file, number)
