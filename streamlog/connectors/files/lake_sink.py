@@ -83,7 +83,7 @@ class TypedFormat(Protocol):
         """Return a file converted to these types, or `None` if it has them. Raise `WideningError` on loss."""
 
 
-class Progress(msgspec.Struct, frozen=True):
+class LakePosition(msgspec.Struct, frozen=True):
     """The stored progress of one partition."""
 
     place: str = ""
@@ -104,7 +104,7 @@ class LakeSink(Sink):
         self._store = store
         self._format = format
         self._typed = format if isinstance(format, TypedFormat) else None
-        self._progress: dict[str, Progress] = {}
+        self._progress: dict[str, LakePosition] = {}
         """The progress by place, a string that identifies the connector, partition and topic ID."""
         self._columns: dict[str, dict[str, str]] = {}
         """The column types of each topic's files, merged across its partitions."""
@@ -114,8 +114,7 @@ class LakeSink(Sink):
     def positions(self) -> Mapping[str, int]:
         self._progress, self._columns = {}, {}
         for name in self._store.names(POSITIONS):
-            progress = self._read(name)
-            self._remember(progress)
+            self._remember(self._read(name))
         return {place: progress.offset for place, progress in self._progress.items()}
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
@@ -126,7 +125,7 @@ class LakeSink(Sink):
         while not self._widen_all(columns, list(positions)):
             files, columns = self._encode_all(records, list(positions))
         for place, offset in positions.items():
-            self._write(Progress(place, offset, columns=columns[_topic(place)]), files[place])
+            self._write(LakePosition(place, offset, columns=columns[_topic(place)]), files[place])
 
     def _encode_all(
         self, records: list[Record], places: list[str]
@@ -196,7 +195,7 @@ class LakeSink(Sink):
         marks = set(map(_mark, places))
         pattern = re.compile(rf".*-\d{{20}}-(\w+){re.escape(self._format.suffix)}")
         names = [
-            name for name in self._store.walk() if (found := pattern.fullmatch(name)) and found[1] in marks
+            name for name in self._store.walk() if (match := pattern.fullmatch(name)) and match[1] in marks
         ]
         for is_trial in (True, False):
             for name in names:
@@ -205,9 +204,9 @@ class LakeSink(Sink):
                 if converted and not is_trial:
                     self._store.put(name, converted)
 
-    def _write(self, progress: Progress, files: Mapping[str, bytes]) -> None:
-        known = self._progress.get(progress.place, Progress(progress.place))
-        if self._read(_positions_of(progress.place)) not in (known, Progress()):
+    def _write(self, progress: LakePosition, files: Mapping[str, bytes]) -> None:
+        known = self._progress.get(progress.place, LakePosition(progress.place))
+        if self._read(_positions_of(progress.place)) not in (known, LakePosition()):
             raise ConnectionError("another worker has written these records")
         for name in known.writing:
             self._store.delete(name)
@@ -217,19 +216,19 @@ class LakeSink(Sink):
             self._store.put(name, content)
         self._keep(progress)
 
-    def _read(self, name: str) -> Progress:
+    def _read(self, name: str) -> LakePosition:
         content = self._store.get(name)
-        return Progress() if content is None else msgspec.json.decode(content, type=Progress)
+        return LakePosition() if content is None else msgspec.json.decode(content, type=LakePosition)
 
-    def _keep(self, progress: Progress) -> None:
+    def _keep(self, progress: LakePosition) -> None:
         self._store.put(_positions_of(progress.place), msgspec.json.encode(progress))
         self._remember(progress)
 
-    def _remember(self, progress: Progress) -> None:
+    def _remember(self, progress: LakePosition) -> None:
         self._progress[progress.place] = progress
         self._merge_columns(progress)
 
-    def _merge_columns(self, progress: Progress) -> None:
+    def _merge_columns(self, progress: LakePosition) -> None:
         columns = self._columns.setdefault(_topic(progress.place), {})
         for name, kind in progress.columns.items():
             if columns.setdefault(name, kind) != kind:

@@ -23,9 +23,11 @@ import msgspec
 
 from streamlog.connectors.running.connector import IS_STOPPING
 from streamlog.connectors.running.extras import library
+from streamlog.connectors.running.sink import Sink
 from streamlog.connectors.servers.http_headers import media_type, retry_after_ms, validated
 from streamlog.connectors.servers.http_urls import parse_url, proxy_for
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.record import Record
 from streamlog.runtime import ThreadTask
 from streamlog.runtime.clock import SystemClock
 from streamlog.version import VERSION
@@ -250,6 +252,18 @@ class _Exchange:
                     response.close()
         except Exception as error:
             self._error = error
+
+
+class HttpSink(Sink):
+    """A sink that sends requests. It can also be called like a function, without a connector."""
+
+    _client: HttpClient
+
+    def __call__(self, records: list[Record]) -> None:
+        self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
+
+    def close(self) -> None:
+        self._client.close()
 
 
 def _cause(error: BaseException) -> str:

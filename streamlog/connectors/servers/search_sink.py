@@ -35,8 +35,7 @@ import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.schema_headers import SCHEMA_HEADERS, key_spellings
-from streamlog.connectors.running.sink import Sink
-from streamlog.connectors.servers.http_client import AwayError, HttpClient
+from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
 from streamlog.record import Headers, Record
@@ -177,7 +176,7 @@ def search(
     return SearchSink(client, "" if index == TOPIC_INDEX else index, key_ignore, timestamp)
 
 
-class SearchSink(Sink):
+class SearchSink(HttpSink):
     """A sink that writes records as documents."""
 
     records_max = 5_000
@@ -199,18 +198,6 @@ class SearchSink(Sink):
         self._index_json = self._create = self._time = b""
         self._headers: Headers = ()
         self._headers_json = b""
-
-    def close(self) -> None:
-        """Close the connections. They are reopened on demand."""
-        self._client.close()
-
-    def __call__(self, records: list[Record]) -> None:
-        """Write records as documents.
-
-        Raises:
-            Refused: Some records were rejected. All others have been written.
-        """
-        self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
         refused: list[Refusal] = []

@@ -29,8 +29,7 @@ from typing import Final
 import msgspec
 
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.sink import Sink
-from streamlog.connectors.servers.http_client import AwayError, HttpClient
+from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
 from streamlog.errors import ConfigError
 from streamlog.record import Record
 
@@ -94,7 +93,7 @@ def webhook(
     return WebhookSink(client, method, batch, format == "json")
 
 
-class WebhookSink(Sink):
+class WebhookSink(HttpSink):
     """A sink that sends records in HTTP requests."""
 
     def __init__(self, client: HttpClient, method: str, batch: int, is_json: bool) -> None:
@@ -107,18 +106,6 @@ class WebhookSink(Sink):
         """The result of each request for the current records. A retry resumes an interrupted bisection."""
         self._attempts: Counter[str] = Counter()
         """The number of times each request without an outcome was sent."""
-
-    def close(self) -> None:
-        """Close the connections. They are reopened on demand."""
-        self._client.close()
-
-    def __call__(self, records: list[Record]) -> None:
-        """Send records.
-
-        Raises:
-            Refused: The server rejected some records. All others have been delivered.
-        """
-        self.write_from(records, [f"{record.topic}-{record.partition}" for record in records])
 
     def write_from(self, records: list[Record], places: list[str]) -> None:
         refused: list[Refusal] = []
