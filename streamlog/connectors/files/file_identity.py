@@ -19,6 +19,7 @@ from zlib import crc32
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.files.file_content import (
     HEAD_BYTES,
     MARK_BYTES,
@@ -41,7 +42,6 @@ from streamlog.connectors.files.file_names import (
     stem_of,
     stems_in,
 )
-from streamlog.connectors.files.file_reports import Reports
 from streamlog.connectors.running.positions import TrackedPosition
 from streamlog.errors import StreamlogError
 
@@ -144,11 +144,10 @@ class Logs:
         by_number: The logs.
     """
 
-    def __init__(self, position: Mapping[str, Any], reports: Reports) -> None:
+    def __init__(self, position: Mapping[str, Any]) -> None:
         self.position = TrackedPosition(position)
         numbers = sorted(filter(str.isdecimal, position), key=int)
         self.by_number = {number: Log.from_stored(position[number]) for number in numbers}
-        self._reports = reports
         self._last_number = max(map(int, self.by_number), default=0)
         self._by_inode = {log.inode: number for number, log in self.by_number.items() if log.inode}
         self._files: dict[int, ListedFile] = {}
@@ -325,8 +324,8 @@ class Logs:
             self._mark_superseded(file, head)
         elif number != own and not self._is_related(file, self[number]):
             path, size = self[number].path, self[number].last_mark.position
-            message = f"begins with the {size} bytes that were read from {path}, so they are not read again"
-            self._reports.warn(file.path, message)
+            subject = f"{file.path} begins with the {size} bytes that were read from {path}"
+            pitfalls.warn("file-is-copy", subject, "they are not read again", count=0)
         number = self._attach(number, file)
         if self[number].line_sums is None:
             self.edit(number).set_head(head[: self[number].last_mark.position])
@@ -441,10 +440,11 @@ class Logs:
         for number in sorted(self._homeless):
             if self._is_short_copy(file, head, self[number]) and not self._has_successor(self[number]):
                 self._record_copy(file, head, end_of(file), number)
-                self._reports.warn(
-                    file.path,
-                    f"seems to be a copy of {self[number].path} from before that was truncated, so it is not "
-                    "read; if it is a different log, its lines are missing",
+                pitfalls.warn(
+                    "file-is-copy",
+                    f"{file.path} seems to be a copy of {self[number].path} from before that was truncated",
+                    "it is not read; if it is a different log, its lines are missing",
+                    count=0,
                 )
                 return True
         return False

@@ -19,7 +19,7 @@ from streamlog.connectors.files.file_content import CHUNK_BYTES, HEAD_BYTES, MAR
 from streamlog.connectors.files.file_identity import Logs
 from streamlog.connectors.files.file_listing import ListedFile
 from streamlog.connectors.files.file_records import Split, lines
-from streamlog.connectors.files.file_reports import Reports
+from streamlog.connectors.files.file_reports import Reports, warn_of_content
 from streamlog.errors import StreamlogError
 from streamlog.files.binary_files import reject_known_formats
 from streamlog.record import Record
@@ -216,7 +216,7 @@ class FileReader:
                     self._consume(max(0, size - len(HOLE)))
                     return
                 self._consume(size)
-                self._reports.warn(
+                warn_of_content(
                     self._path,
                     "contains a run of NUL bytes, as left by copytruncate or a crash; it is ignored",
                 )

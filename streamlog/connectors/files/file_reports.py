@@ -6,18 +6,34 @@ from collections import deque
 from collections.abc import Container
 from typing import Final
 
+from streamlog import pitfalls
 from streamlog.runtime import WARNING, Logger
 
 SKIPPED_FIELD: Final = "streamlog.skipped"
 """The position field that lists what the latest run skipped, for `streamlog connect status`."""
 LISTED_MAX: Final = 100
 """The number of entries in a status. The log names all of them."""
-WARNINGS_MAX: Final = 10_000
-"""The number of warnings that are remembered in order to suppress repeats."""
+
+
+def warn_of_content(path: str, problem: str, subject: str | None = None) -> None:
+    """Warn that a file may not be read as its owner expects. `problem` continues a sentence that names it."""
+    if subject is None:
+        pitfalls.warn("file-misread", f"{path} {problem}", "its records may not be what you expect")
+    else:
+        pitfalls.warn("file-misread", subject, f"{path} {problem}", count=0)
+
+
+def _log_skipped(description: str) -> None:
+    """Log a skipped file or line. Unlike other warnings, they are all named, so that they can be recovered."""
+    origin, _, reason = description.partition(": ")
+    warning = "input-skipped", f"skipped {origin}", reason or "it cannot be read"
+    if not pitfalls.is_ignored(warning[0]):
+        pitfalls.record(*warning, count=0)
+        Logger(pitfalls.LOGGER).log(WARNING, "%s", pitfalls.describe(*warning))
 
 
 class Reports:
-    """Log each problem once, and keep track of the input that was not copied.
+    """Log and keep track of the input that was not copied.
 
     A skipped file is listed until it is read successfully or disappears. A skipped line stays listed.
     """
@@ -27,8 +43,6 @@ class Reports:
         self._unlogged: set[str] = set()
         self._lines: deque[str] = deque(maxlen=LISTED_MAX)
         self._line_count = 0
-        self._warnings: set[tuple[str, str]] = set()
-        self._logger = Logger("streamlog.connectors")
 
     @property
     def count(self) -> int:
@@ -37,24 +51,15 @@ class Reports:
 
     def summary(self) -> list[str]:
         """Describe the skipped files and lines. This may be called from any thread."""
-        found = [*list(self._files.values())[:LISTED_MAX], *self._lines.copy()][:LISTED_MAX]
-        others = self.count - len(found)
-        return [*found, f"{others} more, which are named in the log"] if others > 0 else found
-
-    def warn(self, path: str, text: str, once_per_source: bool = False) -> None:
-        """Log a warning about a file whose content is still copied."""
-        key = ("" if once_per_source else path, text)
-        if key not in self._warnings:
-            if len(self._warnings) >= WARNINGS_MAX:
-                self._warnings.clear()
-            self._warnings.add(key)
-            self._logger.log(WARNING, "%s %s", path, text)
+        listed = [*list(self._files.values())[:LISTED_MAX], *self._lines.copy()][:LISTED_MAX]
+        others = self.count - len(listed)
+        return [*listed, f"{others} more, which are named in the log"] if others > 0 else listed
 
     def skip_line(self, origin: str, reason: str) -> None:
         """Report a line that is not copied."""
         self._lines.append(f"{origin}: {reason}")
         self._line_count += 1
-        self._logger.log(WARNING, "skipped %s: %s", origin, reason)
+        _log_skipped(f"{origin}: {reason}")
 
     def skip_file(self, path: str, description: str, may_recover: bool = False) -> None:
         """Report a file that cannot be read.
@@ -67,7 +72,7 @@ class Reports:
             self._unlogged.add(path)
         if not may_recover and path in self._unlogged:
             self._unlogged.remove(path)
-            self._logger.log(WARNING, "skipped %s", description)
+            _log_skipped(description)
 
     def clear_file(self, path: str) -> None:
         """Remove a file from the list."""

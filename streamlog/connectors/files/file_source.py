@@ -20,6 +20,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
 from streamlog.connectors.files.file_identity import Log, Logs
@@ -35,7 +36,7 @@ from streamlog.connectors.files.file_records import (
     lines_from,
     rows,
 )
-from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports
+from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports, warn_of_content
 from streamlog.connectors.files.pattern_records import PatternRecords, compile_pattern
 from streamlog.connectors.files.rotated_files import RotatedFiles
 from streamlog.connectors.running.source_connector import Batch
@@ -163,8 +164,8 @@ class FileSource:
         self._options = options
         self._clock = SystemClock()
         self._reports = Reports()
-        self._logs = Logs({}, self._reports)
-        self._rotated_files = RotatedFiles(self._reports)
+        self._logs = Logs({})
+        self._rotated_files = RotatedFiles()
         self._files: dict[str, ListedFile] = {}
         """The files of the latest scan by path, in reading order."""
         self._done: dict[str, ListedFile] = {}
@@ -205,12 +206,14 @@ class FileSource:
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
-        self._logs = Logs(position or {}, self._reports)
+        self._logs = Logs(position or {})
         self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
         try:
             listing = self._scan()
             for path in listing.unmatched:
-                self._reports.warn(path, "does not match any file yet")
+                pitfalls.warn(
+                    "file-not-read", f"{path} does not match any file yet", "nothing is read from it", count=0
+                )
             while True:
                 yield from self._batches(listing)
                 listing = self._scan()
@@ -233,8 +236,12 @@ class FileSource:
         for path, reason in listing.unreadable.items():
             self._reports.skip_file(path, f"{path}: {reason}")
         for path in listing.linked_directories:
-            self._reports.warn(
-                path, "is a link to a directory and is not followed; name it to read its files"
+            pitfalls.warn(
+                "file-not-read",
+                f"{path} is a link to a directory",
+                "it is not followed",
+                count=0,
+                remedy="Name it in the paths to read its files",
             )
         return listing
 
@@ -284,15 +291,20 @@ class FileSource:
             del self._copies[file]
             with suppress(OSError, StreamlogError):
                 if is_current and is_prefix(file, original):
-                    message = f"is a copy of {original.path}, so its lines are not read again"
-                    self._reports.warn(file.path, message)
+                    subject = f"{file.path} is a copy of {original.path}"
+                    pitfalls.warn("file-is-copy", subject, "its lines are not read again", count=0)
 
     def _report_incomplete_documents(self) -> None:
         """Warn about idle files that end inside a document, which may hold any number of records."""
         for path in sorted(self.unfinished) if self._options.format == "json" else ():
             log = self._logs.by_number.get(self._logs.of_file(self._files[path]) or "")
             if log is not None and log.is_unfinished and self._is_older(self._files[path], FINISHED_MS):
-                self._reports.warn(path, "ends in incomplete or invalid JSON, which has not been read")
+                pitfalls.warn(
+                    "file-not-read",
+                    f"{path} ends in incomplete or invalid JSON",
+                    "that part has not been read",
+                    count=0,
+                )
 
     def _report_missing(self, listing: Listing) -> None:
         """Warn about the logs that two scans in a row have not found. A scan can miss a file that moves."""
@@ -307,21 +319,24 @@ class FileSource:
             if path.startswith(tuple(listing.unreadable)):
                 continue
             if log.is_unfinished:
-                self._reports.warn(
-                    path, f"has disappeared, and the incomplete line after byte {size} is lost"
+                pitfalls.warn(
+                    "log-lines-lost",
+                    f"{path} has disappeared",
+                    f"the incomplete line after byte {size} is lost",
                 )
             if not may_have_more:
                 continue
             if path in listing:
-                self._reports.warn(
-                    path,
-                    f"was replaced or truncated after {size} bytes were read, and no rotated file continues "
-                    "them; it is copied from its start, so lines may be missing or repeated",
+                pitfalls.warn(
+                    "log-lines-lost",
+                    f"{path} was replaced or truncated after {size} bytes were read",
+                    "no rotated file continues them; it is copied from its start, so lines may be missing or repeated",
                 )
             elif not (number in self._idle or self._options.complete or os.path.lexists(path)):
-                self._reports.warn(
-                    path,
-                    f"was deleted or moved away after {size} bytes were read; any later lines are missing",
+                pitfalls.warn(
+                    "log-lines-lost",
+                    f"{path} was deleted or moved away after {size} bytes were read",
+                    "any later lines are missing",
                 )
         self._missing = missing - lost
         self._idle &= self._missing
@@ -391,7 +406,7 @@ class FileSource:
             if is_first and options.format != "csv":
                 self._check_first_line(path, segment.content, split is lines)
             if reader.continues_line and not (options.complete or options.format):
-                self._reports.warn(
+                warn_of_content(
                     path, "has grown after its last line was read without a newline, so that line is split"
                 )
             is_first = False
@@ -410,7 +425,7 @@ class FileSource:
             self._done[path] = file
 
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
-        options, warn = self._options, partial(self._reports.warn, file.path)
+        options, warn = self._options, partial(warn_of_content, file.path)
         if options.format == "json":
             return json_documents(warn, options.envelopes)
         if options.format == "csv":
@@ -433,11 +448,11 @@ class FileSource:
         line, newline, _ = content.partition(b"\n")
         warning = line_ending_warning(line, not newline)
         if b"\0" in line:
-            self._reports.warn(path, NUL_WARNING)
+            warn_of_content(path, NUL_WARNING)
         elif warning is not None and not (newline and (self._options.format or self._options.pattern)):
-            self._reports.warn(path, warning, once_per_source=bool(newline))
+            warn_of_content(path, warning, f"files {', '.join(self._paths)}" if newline else None)
         elif is_plain and line.strip() in (b"[", b"{"):
-            self._reports.warn(
+            warn_of_content(
                 path,
                 "contains multi-line JSON, and each line became a record; use format='json' (--format json)",
             )

@@ -29,11 +29,11 @@ from typing import Final, Protocol, runtime_checkable
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import BatchLimits, Sink
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger
 
 POSITIONS: Final = "_positions"
 """The directory for positions. Tools that read whole directories skip names that start with `_`."""
@@ -175,8 +175,11 @@ class LakeSink(Sink):
                 if name not in fixed:
                     fixed.add(name)
                     return False
-                Logger("streamlog.connectors").log(
-                    WARNING, "the existing files of topic %r differ in the type of column %r", topic, name
+                pitfalls.warn(
+                    "parquet-types-differ",
+                    f"column {name!r} of topic {topic!r}",
+                    "the existing files differ in its type",
+                    count=0,
                 )
         return True
 

@@ -24,7 +24,7 @@ from typing import BinaryIO, Final
 
 import msgspec
 
-from streamlog.runtime import WARNING, Logger
+from streamlog import pitfalls
 
 POSITION: Final = ".position"
 PENDING: Final = f"{POSITION}.pending"
@@ -90,8 +90,8 @@ class OutputFile:
         elif size > start and not _has_end(commit):
             size = self._undo_legacy_write(file, start, content)
         if commit is not None and size and (size != commit.size or not _is_intact(file, commit)):
-            message = "%s was changed by another program; new records are appended after its current end"
-            Logger("streamlog.connectors").log(WARNING, message, self.path)
+            subject = f"{self.path} was changed by another program"
+            pitfalls.warn("output-file-changed", subject, "new records are appended after its current end")
         if size and content and _read(file, size - 1, 1) != b"\n":
             content = b"\n" + content
         if commit != Commit(size, stored, _digest(file, size)):

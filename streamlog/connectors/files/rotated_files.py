@@ -21,6 +21,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from typing import Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.connectors.files.file_identity import Log, Logs, holds
 from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing
 from streamlog.connectors.files.file_names import (
@@ -30,7 +31,6 @@ from streamlog.connectors.files.file_names import (
     stem_of,
     stems_in,
 )
-from streamlog.connectors.files.file_reports import Reports
 from streamlog.errors import StreamlogError
 
 TICK_NS: Final = 2 * 10**9
@@ -65,8 +65,7 @@ class _Area(NamedTuple):
 class RotatedFiles:
     """The search for one source. It lists a directory again only if that has changed."""
 
-    def __init__(self, reports: Reports) -> None:
-        self._reports = reports
+    def __init__(self) -> None:
         self._areas: dict[str, _Area] = {}
         self._directories: dict[str, _Directory] = {}
         self._previous: dict[str, _Directory] = {}
@@ -223,7 +222,13 @@ class RotatedFiles:
             if not has_rival and base in names_before_rotation(other):
                 yield file
             else:
-                self._reports.warn(path, f"may be a rotated file of {name}; add it to the paths to read it")
+                pitfalls.warn(
+                    "file-not-read",
+                    f"{path} may be a rotated file of {name}",
+                    "it is not read",
+                    count=0,
+                    remedy="Add it to the paths to read it",
+                )
 
     def _area(self, top: str) -> _Area:
         if top not in self._areas:

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.running.schema_headers import KeyVersions, key_versions, with_key_versions
-from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -29,7 +29,6 @@ class KeyLayouts:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._layouts: dict[str, dict[frozenset[str], Layout]] = {}
-        self._reported: set[str] = set()
 
     def aligned(self, records: list[Record]) -> list[Record]:
         """Return the records, in which a key that is a JSON object has the layout of its topic."""
@@ -46,15 +45,12 @@ class KeyLayouts:
         versions = key_versions(record) or KeyVersions([record.key.decode()])
         if key.decode() in versions.spellings:
             return record
-        if record.topic not in self._reported:
-            self._reported.add(record.topic)
-            Logger("streamlog.connectors").log(
-                WARNING,
-                "the keys of %s differ in the order or spacing of their fields. They are written like those of "
-                "the topic's oldest records, as in %s; once those are deleted, a key can get a second spelling",
-                record.topic,
-                key[:100].decode(errors="replace"),
-            )
+        pitfalls.warn(
+            "key-spellings-differ",
+            f"the keys of {record.topic} differ in the order or spacing of their fields",
+            f"they are written like those of the topic's oldest records, as in {key[:100].decode(errors='replace')}; "
+            "once those are deleted, a key can get a second spelling",
+        )
         spellings = [*versions.spellings]
         spellings.insert(spellings.index(record.key.decode()), key.decode())
         return with_key_versions(record, key, KeyVersions(spellings, versions.added))

@@ -12,7 +12,7 @@ import re
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.runtime import WARNING, Logger
+from streamlog import pitfalls
 from streamlog.schemas.registry import registry_of
 from streamlog.values.numbers import trimmed
 from streamlog.values.shapes import TypeShape
@@ -34,7 +34,6 @@ class KeyScales:
         self._styles: dict[str, list[tuple[str, int]]] = {}
         """For each topic, the first zones and numbers of digits that its keys' timestamps have had."""
         self._traits: dict[tuple[str, str], object] = {}
-        self._warned: set[str] = set()
 
     def others(self, topic: str, key: Any) -> list[Any]:
         """Return the other spellings under which a destination may hold a decoded key."""
@@ -42,12 +41,12 @@ class KeyScales:
             self._read_oldest(topic)
         if topic in self._watched and (pair := self._watched[topic].conflict([key])):
             del self._watched[topic]
-            Logger("streamlog.connectors").log(
-                WARNING,
-                "the keys of %s have numbers such as %s and %s. Equal numbers of different types or scales can "
-                "be different keys in the destination. Write the keys with one scale",
-                topic,
-                *pair,
+            pitfalls.warn(
+                "key-spellings-differ",
+                f"the keys of {topic} have numbers such as {pair[0]} and {pair[1]}",
+                "equal numbers of different types or scales can be different keys in the destination",
+                count=0,
+                remedy="Write the keys with one scale",
             )
         equal = [key, trimmed(key), *(scaled_like(key, oldest) for oldest in self._oldest[topic])]
         return list({repr(other): other for other in equal}.values())[1:]
@@ -74,15 +73,10 @@ class KeyScales:
         # Many writers omit the fraction of a whole second, which alone never spells one time in two ways.
         traits = {"zone": zone, "fraction" if (match[2] or "").strip("0") else "whole": digits}
         is_mixed = any(self._traits.setdefault((topic, name), own) != own for name, own in traits.items())
-        if is_mixed and topic not in self._warned:
-            self._warned.add(topic)
-            Logger("streamlog.connectors").log(
-                WARNING,
-                "the keys of %s have timestamps with different zones or digits, such as %s. Equal times can be "
-                "different keys in the destination. Write the keys in one form",
-                topic,
-                match[0],
-            )
+        if is_mixed:
+            subject = f"the keys of {topic} have timestamps with different zones or digits"
+            message = f"equal times, such as {match[0]}, can be different keys in the destination"
+            pitfalls.warn("key-spellings-differ", subject, message, count=0)
         return match[0]
 
     def _read_oldest(self, topic: str) -> None:

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.running.schema_headers import (
     KEY_INTEGERS,
     VALUE_SCHEMA,
@@ -28,10 +29,10 @@ from streamlog.connectors.running.schema_headers import (
     ValueSchema,
     with_key_versions,
 )
+from streamlog.connectors.running.unknown_ids import warn_of_unknown_ids
 from streamlog.errors import DeserializationError
 from streamlog.files.column_types import HEADER, SCHEMA_TYPES
 from streamlog.files.json_numbers import LOSSLESS, may_be_inexact
-from streamlog.runtime import WARNING, Logger
 from streamlog.schemas.registry import Registry, json_of, registry_of, with_data
 from streamlog.schemas.tables import key_shapes
 from streamlog.values.shapes import TypeShape, to_json
@@ -41,7 +42,6 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.refusals import Refusal
-    from streamlog.connectors.running.unknown_ids import UnknownIds
     from streamlog.record import Headers, Record
     from streamlog.schemas.decoding import Writer
 
@@ -55,12 +55,11 @@ def decoded_records(
     reads: str,
     refused: list[Refusal],
     scales: KeyScales,
-    unknown: UnknownIds,
 ) -> tuple[list[Record], list[Record]]:
     """Return the converted records and their originals. Add those that do not match their schema to `refused`."""
     registry, converted = registry_of(cluster), list(records)
     decoded = registry.decoded(records, is_key=True)
-    unknown.report(registry, records, decoded, is_key=True)
+    warn_of_unknown_ids(registry, records, decoded, is_key=True)
     for writer, rows, keys in decoded.groups:
         converters = {
             topic: _key_converter(registry, writer, topic, reads, scales)
@@ -72,7 +71,7 @@ def decoded_records(
         for row, key in zip(rows, keys, strict=True):
             converted[row] = converters[records[row].topic](records[row], key)
     groups, failures = decoded = registry.decoded(records, is_key=False, is_typed=reads == "columns")
-    unknown.report(registry, records, decoded, is_key=False)
+    warn_of_unknown_ids(registry, records, decoded, is_key=False)
     for writer, rows, values in groups:
         columns = _Columns(writer) if reads == "columns" else None
         for row, value in zip(rows, values, strict=True):
@@ -170,7 +169,6 @@ class _Columns:
         self._decimals = [name for name, shape in shapes.items() if shape.kind in ("decimal", "ulong")]
         self._times = [name for name, shape in shapes.items() if shape.kind in _TIMES]
         self._parsed = {name for name, shape in shapes.items() if shape.contains("decimal", *_TIMES)}
-        self._reported: set[str] = set()
         self._headers = cache(self._new_headers)
 
     def _new_headers(self, omitted: tuple[str, ...]) -> Headers:
@@ -203,16 +201,11 @@ class _Columns:
                 value[name] = format(Decimal(value[name]), "f")
         for name in self._times:
             if type(value.get(name)) is int:
-                self._report(record, name, value[name])
+                pitfalls.warn(
+                    "time-out-of-range",
+                    f"field {name!r} of topic {record.topic!r}",
+                    f"it is {value[name]} in {record.topic}-{record.partition}@{record.offset}, which is outside "
+                    "the years 1 to 9999. Such values are written as NULL",
+                )
                 value[name] = None
         return _with_headers(with_data(record, to_json(value, self._shape), False), headers)
-
-    def _report(self, record: Record, name: str, number: int) -> None:
-        if name not in self._reported:
-            self._reported.add(name)
-            Logger("streamlog.connectors").log(
-                WARNING,
-                "%s",
-                f"field {name!r} of {record.topic}-{record.partition}@{record.offset} is {number}, which is "
-                "outside the years 1 to 9999. Such values are written as NULL",
-            )

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics, readable_config
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.cluster.letters import (
@@ -39,8 +40,6 @@ from streamlog.errors import (
     StreamlogError,
 )
 from streamlog.record import Record, TopicPartition
-from streamlog.runtime import WARNING, Logger
-from streamlog.runtime.limited_log import LimitedLog
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -121,7 +120,7 @@ def resend(
                 transactional_id=_group(topic), max_request_size=LETTER_BYTES_MAX, compression_type="gzip"
             ) as producer:
                 run.send_all(producer) if selected is None else run.send_selected(producer, selected)
-            run.log.flush()
+            pitfalls.log_totals()
             return Resent(dict(run.topics), run.skipped)
         except StreamlogError as error:
             if not any(
@@ -146,7 +145,7 @@ def resent_filter(cluster: Cluster, topic: str) -> Callable[[int, int], bool]:
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
-    return _Progress(cluster, topic).is_resent
+    return _ResendOffsets(cluster, topic).is_resent
 
 
 def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
@@ -162,13 +161,13 @@ def pending_letters(cluster: Cluster, topic: str) -> Iterator[Record]:
     Raises:
         UnknownTopicOrPartitionError: The dead-letter topic does not exist.
     """
-    progress = _Progress(cluster, topic)
+    progress = _ResendOffsets(cluster, topic)
     with _reader(cluster, topic) as consumer:
         progress.seek(consumer)
         yield from (letter for letter in consumer if progress.is_pending(letter))
 
 
-class _Progress:
+class _ResendOffsets:
     """A snapshot of the letters of a topic that have been resent or skipped."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
@@ -227,11 +226,10 @@ class _Run:
         self._is_committed: dict[tuple[str, int, int], bool] = {}
         self.topics: Counter[str] = Counter()
         self.skipped = 0
-        self.log = LimitedLog("streamlog.connectors", f"resending {topic!r}", runtime_of(cluster).clock)
 
     def send_all(self, producer: Producer) -> None:
         """Send the letters after the committed offsets. Those before an unusable letter are committed."""
-        progress = _Progress(self._cluster, self._topic)
+        progress = _ResendOffsets(self._cluster, self._topic)
         with _reader(self._cluster, self._topic, group_id=_group(self._topic)) as consumer:
             progress.seek(consumer)
             while not consumer.at_end:
@@ -256,7 +254,7 @@ class _Run:
 
     def send_selected(self, producer: Producer, letters: list[Record]) -> None:
         """Send the given letters, or none if one of them is unusable."""
-        progress = _Progress(self._cluster, self._topic)
+        progress = _ResendOffsets(self._cluster, self._topic)
         pending = [letter for letter in letters if progress.is_pending(letter)]
         _, originals, failure = self._restored(pending, progress)
         if failure is not None:
@@ -269,7 +267,7 @@ class _Run:
             self._commit(producer, None, originals[batch], marks)
 
     def _restored(
-        self, letters: list[Record], progress: _Progress
+        self, letters: list[Record], progress: _ResendOffsets
     ) -> tuple[list[Record], list[Record | None], ConfigError | None]:
         """Return the letters before the first unusable one, their originals (None to skip) and its error."""
         originals: list[Record | None] = []
@@ -396,7 +394,7 @@ class _Run:
                 else destination.dated(original)
             )
             return destination.fitting(record, where)
-        self.log.warn("obsolete letters", "skipped %s, because %s %r", where, reason, original.topic)
+        pitfalls.warn("obsolete-dead-letter", f"skipped {where}", f"{reason} {original.topic!r}")
         return None
 
 
@@ -517,23 +515,21 @@ class _Destination:
     def _warn_of_others(self, group_id: str | None) -> None:
         readers = [*filter(self._is_read_by, self._cluster.groups), *self._reading_queues()]
         if group_id is not None and readers.count(group_id) > 1:
-            message = "a consumer group and a share group are named %r, so both process the resent records"
-            Logger("streamlog.connectors").log(WARNING, message, group_id)
+            message = "a consumer group and a share group have this name, so both process the resent records"
+            pitfalls.warn("resend-reaches-others", f"group {group_id!r}", message, count=0)
         others = [name for name in readers if name != group_id]
         if len(others) <= (group_id is None):  # a sole reader is the group that failed
             return
         if group_id is None or self._is_compacted:
             reason = "the topic is compacted" if self._is_compacted else "the letters name no group"
-            effect = f"All of them receive the resent records, because {reason}"
+            effect = f"all of them receive the resent records, because {reason}"
         else:
             effect = (
-                f"The resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
+                f"the resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
                 f"but a poll loop or a Kafka client must check the header {GROUP!r}, or it processes them twice"
             )
-        message = "topic %r is also read by %s. %s"
-        Logger("streamlog.connectors").log(
-            WARNING, message, self._topic, ", ".join(map(repr, others)), effect
-        )
+        subject = f"topic {self._topic!r} is also read by {', '.join(map(repr, others))}"
+        pitfalls.warn("resend-reaches-others", subject, effect, count=0)
 
     def _reading_queues(self) -> list[str]:
         cluster = self._cluster

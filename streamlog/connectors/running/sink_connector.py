@@ -46,7 +46,6 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer_batch import SendFuture
     from streamlog.connectors.running.key_scales import KeyScales
     from streamlog.connectors.running.options import Options
-    from streamlog.connectors.running.unknown_ids import UnknownIds
 
 CONVERSION: Final = "VALUE_CONVERTER"
 """The stage at which a record that does not match its schema is rejected."""
@@ -322,12 +321,6 @@ class SinkConnector(Connector):
 
         return KeyScales(self.cluster)
 
-    @cached_property
-    def _unknown_ids(self) -> UnknownIds:
-        from streamlog.connectors.running.unknown_ids import UnknownIds
-
-        return UnknownIds()
-
     def _decoded(
         self, records: list[Record], refused: list[Refusal]
     ) -> tuple[list[Record], dict[int, Record]]:
@@ -337,9 +330,7 @@ class SinkConnector(Connector):
         if reads in ("json", "columns") and may_have_schemas(self.cluster):
             from streamlog.connectors.running.registered_records import decoded_records
 
-            decoded, originals = decoded_records(
-                self.cluster, records, reads, refused, self._key_scales, self._unknown_ids
-            )
+            decoded, originals = decoded_records(self.cluster, records, reads, refused, self._key_scales)
         if self._sink.stores_keys_as_text:
             decoded = self._key_layouts.aligned(decoded)
         if decoded is originals or not any(map(is_not, decoded, originals)):

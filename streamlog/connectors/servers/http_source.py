@@ -30,6 +30,7 @@ from urllib.parse import quote, unquote_plus
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.config.durations import duration_ms
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
@@ -38,7 +39,6 @@ from streamlog.connectors.servers.json_paths import elements_of, json_at, scalar
 from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger
 from streamlog.runtime.clock import SystemClock
 
 EMPTY_PAGES_MAX: Final = 100
@@ -133,7 +133,6 @@ class HttpSource:
         self._next_page = next_page
         self._cursor = cursor
         self._clock = SystemClock()
-        self._warnings: set[str] = set()
         self._checked_paths: set[str] = set()
         self.is_provisional = False
         """Whether a retry would fetch the latest batch again."""
@@ -159,17 +158,15 @@ class HttpSource:
         finally:
             self._client.close()
 
-    def _warn(self, message: str) -> None:
-        if message not in self._warnings:
-            self._warnings.add(message)
-            Logger("streamlog.connectors").log(WARNING, "%s: %s", self._client.origin, message)
+    def _warn(self, problem: str, consequence: str = "items may be missing") -> None:
+        pitfalls.warn("http-items-missed", f"{self._client.origin}: {problem}", consequence, count=0)
 
     def _check_path(self, path: str, contents: list[msgspec.Raw], consequence: str) -> None:
         """Warn if an optional field is missing the first time that it is needed, as it may be misspelled."""
         if contents and path not in self._checked_paths:
             self._checked_paths.add(path)
             if all(json_at(content, path) is None for content in contents):
-                self._warn(f"there is no {path!r} in {summary(contents[0])}, so {consequence}")
+                self._warn(f"there is no {path!r} in {summary(contents[0])}", consequence)
 
     # -- pages that link to the next -------------------------------------------------------------------------
 
@@ -219,7 +216,7 @@ class HttpSource:
             if listed and listed.issuperset(map(self._identity, items)):
                 return
             if listed and not self._ids:
-                self._warn("stopped paging at a changing page that links to itself; set id= to follow it")
+                self._warn("stopped paging at a changing page that links to itself", "set id= to follow it")
                 return
             if first_link and items == first_items and self._next_target(response, content) == first_link:
                 return  # this is the first page under another URL
@@ -280,7 +277,7 @@ class HttpSource:
                 self._warn(f"the cursor cannot advance, because {summary(content)} has no value at {paths}")
             is_full = items is first.items and len(items) >= largest > 1
             if is_stuck and is_full and any(map(LIST_INDEX.search, self._cursor.values())):
-                self._warn("the cursor cannot advance past a page that seems full, so items may be missing")
+                self._warn("the cursor cannot advance past a page that seems full")
             largest = max(largest, len(first.items))
             # The last page often has no new cursor, so the next poll fetches its items again.
             records = self._new_records(items, seen, target, counts)
@@ -321,7 +318,7 @@ class HttpSource:
         try:
             second = list(islice(pages, 1, 2))
         except ConnectorError as error:
-            self._warn(f"only the cursor is followed, not the Link header, so items may be missing: {error}")
+            self._warn(f"only the cursor is followed, not the Link header ({error})")
             return
         for linked in chain(second, pages):
             items = list(takewhile(lambda item: self._identity(item) not in ahead, linked.items))

@@ -33,13 +33,13 @@ from urllib.parse import unquote
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.schema_headers import SCHEMA_HEADERS, key_spellings
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, HttpSink
 from streamlog.errors import ConnectorError
 from streamlog.files.column_types import types_of
 from streamlog.record import Headers, Record
-from streamlog.runtime import WARNING, Logger
 
 BODY_BYTES_MAX: Final = 5_000_000
 """The request size limit. Servers accept 100 MB, but some hosted services accept only 10 MB."""
@@ -233,12 +233,12 @@ class SearchSink(HttpSink):
             raise ValueError(f"the key has {len(key)} bytes, but a document ID must have 1 to {ID_BYTES_MAX}")
         if self._warns_about_keys:
             self._warns_about_keys = False
-            Logger("streamlog.connectors").log(
-                WARNING,
-                "index %s contains a date, so a record does not replace or delete its key's document in the "
-                "index of another date. Remove the date to keep one document per key, or set key_ignore to "
-                "keep every record",
-                self._index,
+            pitfalls.warn(
+                "dated-index-with-keys",
+                f"index {self._index}",
+                "its name contains a date, so a record does not replace or delete its key's document in the "
+                "index of another date",
+                count=0,
             )
         name, *others = map(msgspec.json.encode, key_spellings(record))
         if record.value is None:

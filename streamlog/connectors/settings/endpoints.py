@@ -15,6 +15,7 @@ from hashlib import blake2b
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import query
 from streamlog.connectors.databases.sql_sink import sql
@@ -31,7 +32,6 @@ from streamlog.connectors.worker import Worker
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
 from streamlog.errors.wording import closest
-from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -151,8 +151,8 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         return short
     copy_position(cluster, short, name)
     if short == base:
-        message = "%s resumes from the position of %s; if that connector had another URL, reset the offsets"
-        Logger("streamlog.connectors").log(WARNING, message, name, short)
+        message = f"it resumes from the position of {short!r}, which may have had another URL"
+        pitfalls.warn("position-adopted", f"connector {name!r}", message, count=0)
     return name
 
 

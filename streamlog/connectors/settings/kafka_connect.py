@@ -20,13 +20,13 @@ from urllib.parse import parse_qsl, quote, urlencode
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.servers.search_sink import TOPIC_INDEX
 from streamlog.connectors.settings.endpoints import TOPIC, Step
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
 from streamlog.files import local_path
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger
 
 Config = Mapping[str, str]
 
@@ -57,10 +57,8 @@ def steps_of(name: str, config: Config) -> list[Step]:
         urls = _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
         known_options |= urls
         for option in sorted(urls.keys() & config.keys()):
-            message = (
-                "%s: %s is ignored; the sink uses the cluster's registry, which schema.registry.url selects"
-            )
-            Logger("streamlog.connectors").log(WARNING, message, name, option)
+            message = "it is ignored, because the sink uses the cluster's registry"
+            pitfalls.warn("converter-registry-ignored", f"{option} of connector {name!r}", message, count=0)
         only |= dict.fromkeys(("key.converter", "value.converter"), (*_PLAIN, *_REGISTERED))
     options: dict[str, Any] = {"errors_tolerance": "none"}
     for option, value in config.items():

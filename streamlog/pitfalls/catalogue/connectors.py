@@ -11,4 +11,88 @@ PITFALLS: tuple[Pitfall, ...] = (
         "two differ, or earlier if the directory was copied without `backup`.",
         "Check the target: it keeps the lost records, and may receive older ones twice.",
     ),
+    Pitfall(
+        "input-skipped",
+        "A source could not read a file, or a line is too large for its topic.",
+        "Repair the file, which is then read again, or raise `max.message.bytes` for such lines.",
+    ),
+    Pitfall(
+        "file-not-read",
+        "A path of the file source matches nothing, or a file that probably belongs to it is not read to its end.",
+        "Check the source's paths and the file.",
+    ),
+    Pitfall(
+        "file-misread",
+        "The file source had to guess how to read a file, or met lines that do not fit its format.",
+        "Check the records, and the source's options for this format.",
+        unit="read",
+    ),
+    Pitfall(
+        "file-is-copy",
+        "A file repeats content that the file source has read from another file, so that content is not read again.",
+        "If it is separate data, copy it with another connector.",
+    ),
+    Pitfall(
+        "log-lines-lost",
+        "A log file was deleted or replaced, and the file source found no rotated file with its last lines.",
+        "Rotate logs by renaming them, and keep rotated files until the source has read them.",
+        unit="file",
+    ),
+    Pitfall(
+        "output-file-changed",
+        "Another program changed the file that a sink appends to.",
+        "Edit a copy instead, or delete the file to have all records written again.",
+        unit="write",
+    ),
+    Pitfall(
+        "parquet-types-differ",
+        "A topic's Parquet files have different types for one column, and cannot be converted without loss.",
+        "Read them with `union_by_name=true`, or export the topic to a new directory.",
+    ),
+    Pitfall(
+        "dated-index-with-keys",
+        "A search index is named after the date, so one key can have a document in several indexes.",
+        "Remove the date to keep one document per key, or set `key_ignore` to keep every record.",
+    ),
+    Pitfall(
+        "http-items-missed",
+        "The HTTP source cannot follow a server's pages or cursor to the end, or a field that it needs is missing.",
+        "Check the options `next_page`, `cursor` and `id` against the server's responses.",
+    ),
+    Pitfall(
+        "key-spellings-differ",
+        "Equal keys are spelled in several ways, so a sink's target can hold one key twice.",
+        "Write all keys in one form.",
+    ),
+    Pitfall(
+        "unknown-schema-id",
+        "A record names a schema that the registry does not have, so a sink writes it undecoded.",
+        "To decode such records, reset the sink's offsets when the registry has the schema.",
+    ),
+    Pitfall(
+        "time-out-of-range",
+        "A date or timestamp is outside the years 1 to 9999, so a sink writes NULL.",
+        "Check the unit that the producer uses for this field.",
+        unit="value",
+    ),
+    Pitfall(
+        "converter-registry-ignored",
+        "A Kafka Connect sink configuration names a schema registry for its converter, which is not used.",
+        "Select the registry with the cluster's `schema.registry.url`.",
+    ),
+    Pitfall(
+        "position-adopted",
+        "`connect` resumes from the position of an earlier connector whose name does not identify its URL.",
+        "If that connector had another URL, reset the offsets.",
+    ),
+    Pitfall(
+        "obsolete-dead-letter",
+        "A dead letter was not resent, because its key has a later record, or its original was aborted or is gone.",
+        "Send the record yourself if it is still needed.",
+    ),
+    Pitfall(
+        "resend-reaches-others",
+        "Dead letters are resent to a topic that other groups read too, which may process them twice.",
+        "Make those readers idempotent, or resend to a separate topic.",
+    ),
 )

@@ -58,7 +58,8 @@ def test_corrupt_file_is_named_and_read_once_repaired(copy, caplog, modified: fl
     save("b.log", b"new\n")
     reason = "logs/a.gz: it is truncated: its gzip data ends unexpectedly"
     assert copy() == ([b"new"], [reason])
-    assert caplog.messages == [f"skipped {reason}"]
+    [message] = caplog.messages
+    assert message.startswith(f"skipped {reason}. ") and message.endswith("[input-skipped]")
     assert copy() == ([], [reason])
     save("a.gz", compressed)
     assert copy() == ([b"old"], [])
@@ -167,9 +168,8 @@ def test_equal_files_are_separate_logs_unless_named_like_a_copy(copy, caplog) ->
     for name in ("job.10.log", "job.2.stdout", "job.1.log.bak"):
         save(name, b"ok\n")
     assert copy() == ([b"ok", b"ok"], [])
-    assert caplog.messages == [
-        "logs/job.1.log.bak is a copy of logs/job.1.log, so its lines are not read again"
-    ]
+    [message] = caplog.messages
+    assert message.startswith("logs/job.1.log.bak is a copy of logs/job.1.log: its lines are not read again")
 
 
 @pytest.mark.parametrize("names", ["job.%d.log", "job.%d.out job.%d.stderr"])

@@ -268,9 +268,10 @@ def test_line_ending_warning_is_logged_once(logs: Path, copy, caplog) -> None:
     copy()
     [message] = caplog.messages
     assert (
-        message
-        == f"{logs / 'a.log'} has Windows line endings, so each record ends with \\r; remove it with `tr -d '\\r'`"
+        f"{logs / 'a.log'} has Windows line endings, so each record ends with \\r; remove it with `tr -d '\\r'`"
+        in message
     )
+    assert message.endswith("[file-misread]")
     append(logs / "c.log", b'{"a": 1,}\n')
     assert copy(format="json") == [b'{"a": 1,}']
     assert "c.log" in caplog.messages[-1] and "invalid JSON" in caplog.messages[-1]
