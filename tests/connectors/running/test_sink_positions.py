@@ -346,3 +346,29 @@ def test_vacuum_between_a_restore_and_the_next_run_repeats_nothing(tmp_path) -> 
     streamlog.vacuum(shop.data)
     shop.copy()
     assert shop.delivered() == sent
+
+
+@pytest.mark.parametrize("way", ["restore", "cp"])
+def test_sink_on_a_kafka_url_skips_no_record(tmp_path, way) -> None:
+    pytest.importorskip("confluent_kafka")
+    shop = Shop(tmp_path)
+
+    def copy() -> None:
+        with (
+            shop.open() as cluster,
+            cluster.listen(port=0) as listener,
+            streamlog.connect(f"kafka://{listener.bootstrap_servers}") as remote,
+            connectors.Worker(remote) as worker,
+        ):
+            worker.sink("s", shop.own, "t")
+            worker.run(stop_at_end=True)
+
+    sent = shop.send(2, 0)
+    copy()
+    shop.back_up(way)
+    sent += shop.send(2, 2)
+    copy()
+    shop.restore(way)
+    sent += shop.send(3, 2)
+    copy()
+    assert shop.delivered() == sent
