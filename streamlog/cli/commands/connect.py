@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync
 from streamlog.cli.commands.connect_control import add_parsers
 from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
@@ -288,14 +289,21 @@ def _printing_warnings(terminal: Terminal) -> Iterator[None]:
             if record.msg != FAILURE_MESSAGE:
                 terminal.note(f"streamlog: {record.getMessage()}")
 
-    logger, notes = logging.getLogger("streamlog.connectors"), Notes(logging.WARNING)
-    before, logger.propagate = logger.propagate, False
-    logger.addHandler(notes)
+    notes = Notes(logging.WARNING)
+    loggers = {
+        logger: logger.propagate
+        for logger in map(logging.getLogger, ("streamlog.connectors", pitfalls.LOGGER))
+    }
+    for logger in loggers:
+        logger.propagate = False
+        logger.addHandler(notes)
     try:
         yield
     finally:
-        logger.removeHandler(notes)
-        logger.propagate = before
+        pitfalls.log_totals()
+        for logger, propagated in loggers.items():
+            logger.removeHandler(notes)
+            logger.propagate = propagated
 
 
 # -- building the steps ------------------------------------------------------------------------------------

@@ -522,10 +522,10 @@ class _Destination:
             return
         if group_id is None or self._is_compacted:
             reason = "the topic is compacted" if self._is_compacted else "the letters name no group"
-            effect = f"all of them receive the resent records, because {reason}"
+            effect = f"All of them receive the resent records, because {reason}"
         else:
             effect = (
-                f"the resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
+                f"The resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
                 f"but a poll loop or a Kafka client must check the header {GROUP!r}, or it processes them twice"
             )
         subject = f"topic {self._topic!r} is also read by {', '.join(map(repr, others))}"
