@@ -36,6 +36,7 @@ class ListenerMixin:
 
     _admin: Admin
     _check_open: Callable[[], None]
+    _listener_defaults: Mapping[str, Any] = {}
 
     @property
     def cluster_id(self) -> str:
@@ -53,9 +54,9 @@ class ListenerMixin:
                 `client_ca` or `insecure=True`.
             port: The port of the first broker. The other brokers use the following ports. With 0, free ports
                 are chosen.
-            **options: Listener options, such as `auto_create_topics` (true by default, as in Kafka),
-                `users={"alice": "secret"}` for authentication, and `certificate` and `key` for TLS. The
-                manual's page on the listener lists them all.
+            **options: Listener options, such as `auto_create_topics` (true as in Kafka, unless `open` was
+                given false), `users={"alice": "secret"}` for authentication, and `certificate` and `key` for
+                TLS. The manual's page on the listener lists them all.
 
         Returns:
             The listener. Clients connect to its `bootstrap_servers`.
@@ -72,7 +73,7 @@ class ListenerMixin:
             ```
         """
         self._check_open()
-        listener = self._admin.listen(host, port, options)
+        listener = self._admin.listen(host, port, {**self._listener_defaults, **options})
         cast("Any", listener).dead_letters.write = self._write_dead_letters
         return listener
 
