@@ -26,7 +26,9 @@ import msgspec
 
 from streamlog.backends.connecting import check_location, connect
 from streamlog.backends.remote import KAFKA
+from streamlog.client.cluster.internals import backend_of as cluster_backend_of
 from streamlog.client.cluster.internals import images_of, runtime_of
+from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
@@ -245,6 +247,13 @@ class Mirror:
             assert self._producer is not None
             self._positions.store_options(self._producer, changed)
 
+    def _expires_at_source(self, topic: str, retention_ms: int) -> bool:
+        """Return whether the source keeps records no longer than the copy, so that none expires early there."""
+        try:
+            return retention_ms_of(cluster_backend_of(self._source).topic_config(topic)) <= retention_ms
+        except StreamlogError:
+            return False
+
     def _restart_clients(self) -> None:
         self._close_clients()
         self._producer = producer = self._target.producer(
@@ -255,6 +264,7 @@ class Mirror:
             max_request_size=RECORD_BYTES_MAX,
             buffer_memory=2 * RECORD_BYTES_MAX,
         )
+        backend_of(producer).expired.is_expected = self._expires_at_source
         self._positions.load()
         self._consumer = consumer = self._source.consumer(
             isolation_level="read_committed",
