@@ -80,9 +80,9 @@ def checked_changes(
     """
     if not isinstance(changes, Mapping):
         raise ClusterConfig.not_a_mapping_error(changes)
-    texts = ClusterConfig.stored_changes(changes)
+    stored_values = ClusterConfig.stored_changes(changes)
     names = {option.dotted: option.name for option in ClusterConfig.options()}
-    for dotted in texts:
+    for dotted in stored_values:
         if dotted not in names:
             continue  # it has no effect in streamlog
         if names[dotted] not in DYNAMIC_OPTIONS:
@@ -90,18 +90,20 @@ def checked_changes(
                 f"{dotted} cannot be changed while the cluster is open; reopen it with streamlog.open(..., "
                 f"config={{{dotted!r}: ...}})",
                 option=names[dotted],
-                value=texts[dotted],
+                value=stored_values[dotted],
                 allowed=", ".join(sorted(d for d, name in names.items() if name in DYNAMIC_OPTIONS)),
             )
         if broker_id is not None and names[dotted] in CONTROLLER_OPTIONS:
             raise ConfigError(
                 f"{dotted} is a cluster-wide option and cannot be set per broker; omit broker={broker_id}",
                 option=names[dotted],
-                value=texts[dotted],
+                value=stored_values[dotted],
                 allowed="broker=None",
             )
     key = resource(broker_id)
-    after = {name: value for name, value in {**stored.get(key, {}), **texts}.items() if value is not None}
+    after = {
+        name: value for name, value in {**stored.get(key, {}), **stored_values}.items() if value is not None
+    }
     brokers = [name for name in stored if name.isdecimal()] if broker_id is None else []
     for changed_key in (key, *brokers):
         error = _contradiction(given, stored, {**stored, key: after}, changed_key, topics)
@@ -114,7 +116,7 @@ def checked_changes(
             )
         if error is not None:
             raise error
-    return texts
+    return stored_values
 
 
 def _contradiction(
