@@ -123,6 +123,20 @@ def test_cluster_default_is_the_retention_of_a_topic_without_its_own(tmp_path: P
         assert len(warnings_in(caplog)) == 1
 
 
+@pytest.mark.parametrize("source_days", [7, 30])
+def test_mirror_warns_only_if_the_copy_expires_before_the_original(
+    cluster: Any, caplog: Any, source_days: int
+) -> None:
+    topic = cluster.create_topic("t", partitions=2, retention_ms=-1)
+    with cluster.producer() as producer:
+        producer.send("t", b"v", timestamp=days_ago(8))
+    topic.alter_config(retention_ms=source_days * DAY_MS)
+    with streamlog.open(":memory:") as target:
+        target.create_topic("t", partitions=2, retention_ms=7 * DAY_MS)
+        assert streamlog.mirror(cluster, target).records == 1
+    assert len(warnings_in(caplog)) == (source_days > 7)
+
+
 def test_asyncio_counts_deferred_records_once(caplog: Any) -> None:
     async def main() -> None:
         async with (
