@@ -47,6 +47,7 @@ from streamlog.cluster.store_recovery import open_stores, stamp_stopped
 from streamlog.config import ClusterConfig, TopicConfig
 from streamlog.core.cluster.cluster_image import (
     CONSUMER_OFFSETS_TOPIC,
+    OPEN_OPTIONS,
     BrokerRegistered,
     ControllerElected,
     TopicImage,
@@ -597,6 +598,11 @@ class BrokerCluster:
         """Recompute the high watermarks, because `min.insync.replicas` may have changed."""
         if self._peers is not None:
             self._post_to_brokers(MoveHighWatermarks())
+
+    @property
+    def remembered_options(self) -> dict[str, str]:
+        """The `REMEMBERED_OPTIONS` that this opening or an earlier one has passed, under Kafka's names."""
+        return {**self.metadata.image.broker_configs.get(OPEN_OPTIONS, {}), **self.unstored_options}
 
     def config_of(self, broker_id: int | None) -> ClusterConfig:
         """Return a broker's effective configuration, or the cluster-wide one if `broker_id` is None."""

@@ -17,17 +17,19 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.cluster.topic import Topic
     from streamlog.connectors.mirror.mirror_topics import MirroredTopic
-    from streamlog.core.cluster.cluster_image import TopicImage
 
 
-def cluster_retention(source: Cluster, topics: Mapping[str, TopicImage]) -> dict[str, str]:
-    """Return the values that topics inherit from a cluster, without describing each of them."""
+def cluster_retention(source: Cluster, overrides: Mapping[str, Mapping[str, str]]) -> dict[str, str]:
+    """Return the values that topics inherit from a cluster, without describing each of them.
+
+    `overrides` has the options that are set on each topic.
+    """
     inherited: dict[str, str] = {}
     unknown = set(RETENTION_OPTIONS)
-    for name, topic in topics.items():
-        if not unknown <= topic.config.keys():
-            inherited |= inherited_retention(source.topic(name).config, topic.config)
-            unknown &= topic.config.keys()
+    for name, own in overrides.items():
+        if not unknown <= own.keys():
+            inherited |= inherited_retention(source.topic(name).config, own)
+            unknown &= own.keys()
     return inherited
 
 

@@ -123,7 +123,7 @@ def describe_topics(source: Cluster, target: Cluster, names: Sequence[str]) -> l
     brokers = len(target.brokers) if len(existing) < len(names) else 0
     topics = []
     images = images_of(source, names)
-    retention = cluster_retention(source, images)
+    retention = cluster_retention(source, {name: image.config for name, image in images.items()})
     for name, topic in images.items():
         inherited = {option: value for option, value in retention.items() if option not in topic.config}
         count, replicas = len(topic.partitions), len(topic.partitions[0].replicas)

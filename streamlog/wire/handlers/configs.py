@@ -17,7 +17,6 @@ from streamlog.cluster.share_groups import group_names
 from streamlog.config import ClusterConfig, Option, TopicConfig
 from streamlog.config.cluster_config import TOPIC_DEFAULTS
 from streamlog.config.share_config import ShareGroupConfig
-from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
 from streamlog.errors import ConfigError, InvalidRequestError, StreamlogError, UnsupportedVersionError
 from streamlog.wire.handlers import error_messages
 from streamlog.wire.handlers.exchange import Exchange
@@ -230,7 +229,7 @@ def _broker_synonyms(cluster: BrokerCluster, broker_id: int | None) -> Callable[
     levels = (
         (DYNAMIC_BROKER_CONFIG, {} if broker_id is None else stored.get(str(broker_id), {})),
         (DYNAMIC_DEFAULT_BROKER_CONFIG, stored.get("", {})),
-        (STATIC_BROKER_CONFIG, {**static, **stored.get(OPEN_OPTIONS, {}), **cluster.unstored_options}),
+        (STATIC_BROKER_CONFIG, {**static, **cluster.remembered_options}),
         (DEFAULT, defaults),
     )
     return lambda dotted: [
