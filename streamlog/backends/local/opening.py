@@ -112,6 +112,8 @@ def open(
     else:
         cluster = _open_exclusive(text, brokers, sync, parsed, runtime, remembered)
     pitfalls.ignore(cluster, ignored)
+    if "auto.create.topics.enable" in parsed.dotted_names([*(config or ()), *options]):
+        cluster._listener_defaults = {"auto_create_topics": parsed.auto_create_topics}
     return cluster
 
 
