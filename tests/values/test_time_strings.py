@@ -14,7 +14,7 @@ from tests.values.topics import send
 @pytest.mark.parametrize("zone", ["+02:00", "-05:00", "Z"])
 def test_date_with_a_zone_keeps_its_day(cluster, zone):
     text, day = f"2024-03-01{zone}", date(2024, 3, 1)
-    assert date_of(text) == column_values._date(text) == day
+    assert date_of(text) == column_values.to_date(text) == day
     send(cluster, "json", {"d": text})
     cluster.sql("CREATE STREAM s (d DATE) WITH (kafka_topic='t')")
     assert rows(cluster, f"SELECT d FROM s WHERE d = '{text}'") == [(day,)]

@@ -1,55 +1,30 @@
-"""Shared code for the SQL connectors: engine creation, driver names and errors with passwords redacted.
+"""The base class of the SQL dialects, which provides transactions, errors and the behavior of standard SQL.
 
-SQLAlchemy 2 provides the dialects, psycopg 3 is the PostgreSQL driver, and PyMySQL is the driver for MySQL
-and MariaDB.
+Whatever differs between databases is an attribute or a method of `Database`, which `postgresql.py`, `mysql.py`
+and `sqlite.py` override. No other module tests which database it is connected to.
 """
 
 from __future__ import annotations
 
-import re
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence, Set
 from contextlib import contextmanager
-from typing import Any, Final
+from importlib import import_module
+from typing import Any, Final, NamedTuple
 
-from streamlog.connectors.databases import mysql
-from streamlog.connectors.databases.column_values import json_text
-from streamlog.connectors.running.extras import library
-from streamlog.errors import ConfigError, ConnectorError
+from streamlog.connectors.databases.column_values import Converter, converter_for, json_text
+from streamlog.connectors.databases.sql_types import is_number_type, sa
+from streamlog.errors import ConnectorError
 from streamlog.errors.redacting import without_passwords
 
-DRIVERS: Final = {
-    "postgresql": "postgresql+psycopg",
-    "postgres": "postgresql+psycopg",
-    "mysql": "mysql+pymysql",
-    "mariadb": "mysql+pymysql",
-}
-
-_LOGIN_REJECTED: Final = re.compile(
-    "password authentication failed|no password supplied|authentication failed for user|no pg_hba.conf entry|"
-    '(role|database) "[^"]*" does not exist|permission denied for database|is not permitted to log in|'
-    "must be superuser or replication role|permission denied to start WAL sender"
-)
-"""PostgreSQL's messages for a permanently rejected login.
-
-Connection failures carry no error code, so the message has to be matched. Messages in languages other than
-English do not match and are treated as transient errors.
-"""
-_SQLITE_TRANSIENT: Final = re.compile("locked|busy|disk")
-"""Transient SQLite errors. Other operational errors, such as a missing table or directory, are permanent."""
-_SQLITE_INVALID_ROW: Final = re.compile("malformed JSON|integer overflow")
-_POSTGRESQL_CONFLICTS: Final = ("23001", "23503", "23505", "23P01", "428C9")
+_CONFLICTS: Final = ("23001", "23503", "23505", "23P01", "428C9")
 """The SQLSTATE codes of restrict, foreign key, unique and exclusion violations, and of a changed identity."""
-_POSTGRESQL_INVALID_ROW: Final = ("21", "27", "38", "42804", "42846", "44", "54000", "54001", "P0")
-"""The SQLSTATE prefixes of errors in triggers, check options, and values of the wrong type or size."""
-_POSTGRESQL_ROW_CHECKS: Final = ("exec_stmt_raise", "ExecWithCheckOptions")
-"""The server's functions that report a RAISE with any SQLSTATE, and a violation of row-level security."""
-_POSTGRESQL_TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
 _BINDING_ERRORS: Final = (ValueError, TypeError, OverflowError)
 """The errors with which SQLAlchemy's types reject a value."""
 
-OVERRIDES_IDENTITY: Final = "streamlog_overrides_identity"
-"""The execution option of an INSERT that needs OVERRIDING SYSTEM VALUE, which SQLAlchemy cannot express."""
-_INSERT_COLUMNS: Final = re.compile(r"""INSERT INTO (?:"[^"]*"|[^"(])+\((?:"[^"]*"|[^")])+\)""")
+Weigher = Callable[[list[str]], list[object]]
+"""A function that returns equal values for equal strings. It raises `ValueError` if one is invalid."""
+Spellings = Callable[[Any], list[Any]]
+"""A function that returns the values under which a table may hold a converted key, starting with that key."""
 
 
 class RowConflictError(ValueError):
@@ -60,44 +35,92 @@ class DependencyError(RowConflictError):
     """A foreign key or a possibly deferred constraint is violated, which later changes may resolve."""
 
 
+class Reflection(NamedTuple):
+    """A SQLAlchemy table, and the facts about its columns that SQLAlchemy does not reflect."""
+
+    table: Any
+    types: dict[str, Any]
+    rowid: str | None = None
+    """The column that is an alias of SQLite's row ID."""
+    period: Set[str] = frozenset()
+    """The columns of MariaDB's system versioning. It appends one of them to each unique index."""
+    rounds_timestamps: bool = True
+    """Whether a column rounds the digits beyond its precision, rather than truncate them."""
+
+
+class Constraints(NamedTuple):
+    """The foreign keys, triggers and rules that limit how a table's rows can be written."""
+
+    triggers: Sequence[object]
+    """For each trigger, whether it runs BEFORE INSERT, as it then does for an upsert of an existing row too."""
+    foreign_keys: Sequence[dict[str, Any]] = ()
+    cascades: Sequence[bool] = ()
+    """For each foreign key that references the table, whether a delete changes the referencing rows."""
+    allows_copy: bool = False
+    allows_upsert: bool = True
+
+
 class Database:
     """A database identified by a URL. Connections are opened on first use."""
 
-    def __init__(self, url: str) -> None:
-        self.sa = sqlalchemy = library(
-            "sqlalchemy", "connectors to databases need SQLAlchemy", "connect", "url"
-        )
-        unsupported = ConfigError(
-            f"{without_passwords(url)!r} is not a supported database URL; allowed: sqlite:///FILE, "
-            "postgresql://USER:PASSWORD@HOST/DATABASE, mysql://USER:PASSWORD@HOST/DATABASE",
-            option="url",
-        )
-        try:
-            parsed = sqlalchemy.engine.make_url(url)
-            parsed = parsed.set(drivername=DRIVERS.get(parsed.drivername, parsed.drivername))
-            backend = parsed.get_backend_name()
-            self.dialect: str = "mysql" if backend in mysql.DIALECTS else backend
-            """`sqlite`, `postgresql` or `mysql`, which includes MariaDB."""
-            if self.dialect not in ("sqlite", "postgresql", "mysql"):
-                raise ValueError(backend)
-            # Connections are not pre-pinged: a caller that gets a dead one retries.
-            self.engine: Any = sqlalchemy.create_engine(
-                parsed, hide_parameters=True, json_serializer=json_text
-            )
-        except ImportError as error:
-            raise ConfigError(
-                f"the driver for {without_passwords(url)} is not installed ({error.name}): "
-                f"pip install 'streamlog-embedded[{self.dialect}]'",
-                option="url",
-            ) from None
-        except (sqlalchemy.exc.ArgumentError, ValueError):
-            raise unsupported from None
-        self.session = mysql.Session(self.engine.driver)
-        if self.dialect == "mysql":
-            sqlalchemy.event.listen(self.engine, "connect", self.session.configure)
-            sqlalchemy.event.listen(self.engine, "begin", self.session.follow_time_zone)
-        elif self.dialect == "postgresql":
-            sqlalchemy.event.listen(self.engine, "before_cursor_execute", _override_identity, retval=True)
+    name: str
+    """The name of the SQLAlchemy dialect, and of the package extra that installs the driver."""
+    columns_max: int
+    unique_indexes_query: str
+    """The index, name and collation of each column in a unique index. An expression or a prefix has no name."""
+    without_foreign_keys: str
+    """The statement that turns off the foreign key checks of a transaction."""
+    has_schemas = True
+    is_case_sensitive = False
+    folds_ascii_only = False
+    alters_types = True
+    """Whether a column's type can change. If not, any column can store a value of a wider type."""
+    alters_key_types = False
+    holds_nan = False
+    can_copy = False
+    """Whether `postgres_copy.py` can load rows."""
+    can_list_keys = True
+    deletes_by_list = False
+    """Whether foreign keys are checked at the end of a statement, so that one can delete rows in any order."""
+    has_session_offset = False
+    """Whether the value of an expression may depend on the session's UTC offset."""
+    server_minutes = 0
+    """The server's UTC offset at the start of the latest transaction."""
+    fixed_minutes: int | None = None
+    """The offset to use instead of the server's."""
+
+    def __init__(self, url: Any) -> None:
+        # Connections are not pre-pinged: a caller that gets a dead one retries.
+        self.engine = sa.create_engine(url, hide_parameters=True, json_serializer=json_text)
+        self._dialect = import_module(f"sqlalchemy.dialects.{self.name}")
+        self.column_types = {
+            "boolean": sa.Boolean(),
+            "integer": sa.BigInteger(),
+            "double": sa.Double(),
+            "numeric": sa.Numeric(),
+            "decimal": sa.Numeric(),
+            "date": sa.Date(),
+            "time": sa.Time(),
+            "timestamp": sa.DateTime(),
+            "timestamptz": sa.DateTime(timezone=True),
+            "json": sa.JSON(),
+            "text": sa.Text(),
+        }
+        """The type of a new column, for each kind that `inference.py` returns."""
+
+    # -- connections and errors ------------------------------------------------------------------------------
+
+    def check_destination(self, url: str) -> None:
+        """Raise `ConfigError` if a sink cannot write to the URL as the user gave it."""
+
+    def configure_reading(self, connection: Any, _: object) -> None:
+        """Make a driver's connection return values that serialize to JSON without loss."""
+
+    def follow_time_zone(self, connection: Any) -> None:
+        """Set the session's UTC offset to `fixed_minutes`, or else to the server's."""
+
+    def close(self) -> None:
+        self.engine.dispose()
 
     @contextmanager
     def transaction(self) -> Iterator[Any]:
@@ -114,77 +137,176 @@ class Database:
             ConnectorError: The error is permanent.
             ValueError: The database rejected a row.
         """
+        driver = self.engine.dialect.dbapi
         try:
             yield
-        except (self.sa.exc.SQLAlchemyError, self.engine.dialect.dbapi.Error) as error:
+        except (sa.exc.SQLAlchemyError, driver.Error) as error:
             cause = getattr(error, "orig", None) or error
-            is_unbound = type(error) is self.sa.exc.StatementError and isinstance(cause, _BINDING_ERRORS)
-            raise (ValueError if is_unbound else self._error_class(cause))(
-                without_passwords(str(cause))
-            ) from None
+            state = getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None) or ""
+            is_unbound = type(error) is sa.exc.StatementError and isinstance(cause, _BINDING_ERRORS)
+            default: type[Exception] = ConnectorError
+            if is_unbound or isinstance(cause, (driver.DataError, driver.IntegrityError)):
+                default = ValueError
+            elif isinstance(cause, (driver.OperationalError, driver.InterfaceError, sa.exc.TimeoutError)):
+                default = ConnectionError
+            error_class = DependencyError if state in _CONFLICTS else self._error_class(cause, state, default)
+            raise error_class(without_passwords(str(cause))) from None
 
-    def _error_class(self, error: Exception) -> type[Exception]:
-        driver, message = self.engine.dialect.dbapi, str(error)
-        code = mysql.error_code(error) if self.dialect == "mysql" else None
-        state = getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
-        if code in mysql.FOREIGN_KEY or state in _POSTGRESQL_CONFLICTS:
-            return DependencyError
-        if code == mysql.DUPLICATE_KEY or message.startswith("UNIQUE constraint failed"):
-            return RowConflictError
-        if isinstance(error, (driver.DataError, driver.IntegrityError)) or self._rejects_row(
-            error, state or ""
-        ):
-            return ValueError
-        if not isinstance(error, (driver.OperationalError, driver.InterfaceError, self.sa.exc.TimeoutError)):
-            return ConnectorError
-        if state == "54011" or (
-            state == "55000" and "ON CONFLICT" in message
-        ):  # too many columns; a deferrable key
-            return ConnectorError
-        if self.dialect == "sqlite":
-            is_transient = bool(_SQLITE_TRANSIENT.search(message))
-        else:
-            is_transient = not _LOGIN_REJECTED.search(message) if code is None else code in mysql.TRANSIENT
-        return ConnectionError if is_transient else ConnectorError
+    def _error_class(self, error: Exception, state: str, default: type[Exception]) -> type[Exception]:
+        """Classify an error with this SQLSTATE. `default` follows from the class that the driver gave it."""
+        raise NotImplementedError
 
-    def _rejects_row(self, error: Exception, state: str) -> bool:
-        """Return whether one row has caused an error that the driver does not attribute to data."""
-        if self.dialect == "mysql":
-            return mysql.rejects_row(mysql.error_code(error) or 0, state)
-        if self.dialect == "sqlite":
-            return bool(_SQLITE_INVALID_ROW.match(str(error)))
-        function = getattr(getattr(error, "diag", None), "source_function", None)
-        if function in _POSTGRESQL_ROW_CHECKS:
-            return not state.startswith(_POSTGRESQL_TRANSIENT)
-        return state.startswith(_POSTGRESQL_INVALID_ROW)
+    def begin(self, connection: Any) -> None:
+        """Make sure that the transaction has begun although nothing has been written."""
 
-    def lock_definition(self, connection: Any, table: str) -> None:
-        """Keep other sinks from creating or altering a table until the end of a PostgreSQL transaction."""
-        if self.dialect == "postgresql":
-            connection.execute(
-                self.sa.select(self.sa.func.pg_advisory_xact_lock(self.sa.func.hashtext(table)))
-            )
+    def has_rolled_back(self, connection: Any) -> bool:
+        """Return whether a rejected row has ended the whole transaction."""
+        return False
 
-    def folded(self, name: str) -> str:
-        """Return a column name in lower case. SQLite ignores the case of ASCII letters only."""
-        return name.encode().lower().decode() if self.dialect == "sqlite" else name.lower()
+    def set_constraints(self, connection: Any, mode: str) -> None:
+        """Make the deferrable constraints DEFERRED or IMMEDIATE."""
+
+    def restore_foreign_keys(self) -> None:
+        """Undo `without_foreign_keys` after its transaction."""
+
+    # -- names -----------------------------------------------------------------------------------------------
+
+    def is_identifier(self, name: str) -> bool:
+        """Return whether the database accepts a name for a column without changing it."""
+        return bool(name) and "\0" not in name
+
+    def is_table_identifier(self, name: str) -> bool:
+        """Return whether a table can have this name."""
+        return self.is_identifier(name)
+
+    def is_in_destination(self, schema: str | None) -> bool:
+        """Return whether a schema belongs to the destination that the URL names. MySQL's are other databases."""
+        return False
+
+    def lowercase(self, name: str) -> str:
+        """Return a name in lower case, as the database does when it ignores case."""
+        return name.encode().lower().decode() if self.folds_ascii_only else name.lower()
 
     def quoted(self, name: str) -> str:
         """Quote an identifier for a raw statement, undoing SQLAlchemy's doubling of `%`."""
-        found: str = self.engine.dialect.identifier_preparer.quote(name)
-        return found if self.dialect == "sqlite" else found.replace("%%", "%")
+        quote = self.engine.dialect.identifier_preparer.quote
+        return str(quote(name).replace(quote("%")[1:-1], "%"))
 
     def qualified(self, table: Any) -> str:
         """Return the quoted name of a SQLAlchemy table, with its schema if it has one."""
         return ".".join(self.quoted(part) for part in (table.schema, table.name) if part is not None)
 
-    def close(self) -> None:
-        self.engine.dispose()
+    # -- existing tables -------------------------------------------------------------------------------------
+
+    def catalog(self, connection: Any, query: str, table: Any, column: str | None = None) -> Any:
+        """Run a query with the parameters `:schema`, `:name`, `:qualified` and `:column`."""
+        names = {"schema": table.schema, "name": table.name, "qualified": self.qualified(table)}
+        return connection.execute(sa.text(query), {**names, "column": column})
+
+    def reflect(self, connection: Any, schema: str | None, name: str) -> Reflection:
+        """Read the columns of a table."""
+        table = sa.Table(name, sa.MetaData(), schema=schema, autoload_with=connection, resolve_fks=False)
+        return Reflection(table, {str(column.name): column.type for column in table.columns})
+
+    def constraints(self, connection: Any, table: Any) -> Constraints:
+        """Read the constraints of a table. Raise `ConnectorError` if it does not support transactions."""
+        raise NotImplementedError
+
+    def converter(self, kind: Any) -> Converter:
+        """Return a function that converts a value for a column type, or else raises `ValueError`."""
+        return converter_for(kind, self.holds_nan)
+
+    def parameter_type(self, kind: Any) -> Any:
+        """Return the type with which SQLAlchemy must send the converted values of a column."""
+        return kind
+
+    def weigher(self, connection: Any, column: Any, collation: str | None) -> Weigher | None:
+        """Return the comparison of a key column whose index has this collation, or None if it is Python's."""
+        raise NotImplementedError
+
+    def key_cast(self, connection: Any, column: Any) -> Any:
+        """Return the type of a key column that cannot be compared with an untyped parameter, or else None."""
+
+    def key_spellings(self, column: Any, kind: Any, converters: dict[str, Converter]) -> Spellings | None:
+        """If other programs may spell a key column differently, adapt its converter and return the spellings."""
+        return None
+
+    # -- creating and altering tables ------------------------------------------------------------------------
+
+    def lock_definition(self, connection: Any, table: str) -> None:
+        """Keep other sinks from creating or altering a table until the end of the transaction."""
+
+    def new_table(self, name: str, *columns: Any, comment: str, **options: Any) -> Any:
+        """Return the definition of a table whose comment `has_marker` finds. A connection must have been opened."""
+        return sa.Table(name, sa.MetaData(), *columns, comment=comment, **options)
+
+    def key_type(self, kind: Any, count: int = 1) -> Any:
+        """Return the type for one of `count` primary key columns."""
+        return kind
+
+    def define(self, connection: Any, execute: Callable[[Any], Any]) -> None:
+        """Call a function that creates or alters a table."""
+        execute(connection)
+
+    def retyping(self, connection: Any, column: Any, kind: str) -> str:
+        """Return the ALTER TABLE action that changes a column's type and nothing else."""
+        raise NotImplementedError
+
+    def wider_types(self, column: Any, kind: Any, values: list[Any], may_be_text: bool) -> Iterator[Any]:
+        """Yield the types that hold every value of a column's type, in order of preference."""
+        if isinstance(kind, sa.Integer) and not isinstance(kind, sa.BigInteger):
+            yield sa.BigInteger()
+        if is_number_type(kind):
+            yield self.column_types["numeric"]
+        if isinstance(kind, sa.Date):
+            yield self.column_types["timestamp"]
+        if not isinstance(kind, sa.Enum) if isinstance(kind, sa.String) else may_be_text:
+            yield self.column_types["text"]
+
+    # -- statements ------------------------------------------------------------------------------------------
+
+    def literal(self, value: Any) -> Any:
+        """Return an untyped literal that takes the column's type; positions store timestamps as strings."""
+        return sa.literal(value, sa.types.NullType())
+
+    def like_operand(self, column: Any) -> Any:
+        """Return an expression with which LIKE can search a text column."""
+        return column
+
+    def insert(self, table: Any) -> Any:
+        """Return an INSERT statement that can also set identity columns."""
+        return self._dialect.insert(table)
+
+    def for_many_rows(self, insert: Any) -> Any:
+        """Adapt an INSERT statement to a list of rows."""
+        return insert
+
+    def can_upsert(self, names: list[str], has_other_unique_index: bool) -> bool:
+        """Return whether `upsert` can set these columns, and changes no other row than that with the key."""
+        return True
+
+    def upsert(self, table: Any, keys: list[str], names: list[str]) -> Any:
+        """Return a statement that inserts a row, or else sets these columns in the row with its key."""
+        statement, identities = self.insert(table), identity_columns(table)
+        changed = [name for name in names if name not in keys]
+        values = {name: statement.excluded[name] for name in changed if name not in identities}
+        condition = None
+        if fixed := [name for name in changed if name in identities]:
+            # SQL cannot raise an error, so a failing cast rejects a value that the update would have to ignore.
+            is_same = sa.and_(*(table.columns[name] == statement.excluded[name] for name in fixed))
+            message = sa.literal_column("'a column that is GENERATED ALWAYS AS IDENTITY cannot change'")
+            condition = sa.cast(sa.case((is_same, sa.literal_column("'true'")), else_=message), sa.Boolean)
+            values = values or {name: table.columns[name] for name in keys if name not in identities}
+        if not values:
+            return statement.on_conflict_do_nothing(index_elements=keys)
+        return statement.on_conflict_do_update(index_elements=keys, set_=values, where=condition)
 
 
-def _override_identity(
-    _connection: Any, _cursor: Any, statement: str, parameters: Any, context: Any, _is_many: bool
-) -> tuple[str, Any]:
-    if context.execution_options.get(OVERRIDES_IDENTITY) and (columns := _INSERT_COLUMNS.match(statement)):
-        statement = f"{columns[0]} OVERRIDING SYSTEM VALUE{statement[columns.end() :]}"
-    return statement, parameters
+def identity_columns(table: Any) -> set[str]:
+    """Return the columns that are GENERATED ALWAYS AS IDENTITY. An insert can set them, but an update cannot."""
+    return {column.name for column in table.columns if column.identity and column.identity.always}
+
+
+def execute_raw(statement: str, connection: Any) -> Any:
+    """Execute a statement without substituting parameters."""
+    return connection.exec_driver_sql(statement, execution_options={"no_parameters": True})

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.connectors.databases.column_values import as_integer
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
-from streamlog.connectors.databases.sqlite_keys import as_integer
 from streamlog.connectors.running.schema_headers import (
     KEY_INTEGERS,
     SCHEMA_HEADERS,
@@ -124,11 +124,6 @@ def fields_of(record: Record, decoder: Any, on_replaced: OnReplaced = None) -> F
     return {**headers, "value": text}
 
 
-def key_of(record: Record) -> str | None:
-    """Return a record's key as a string."""
-    return None if record.key is None else key_spellings(record)[0]
-
-
 def hides_key(fields: Fields, key: str | None) -> bool:
     """Return whether the fields include one named `key` that differs from the record key."""
     return key is not None and KEY in fields and str(fields[KEY]) != key
@@ -146,7 +141,7 @@ def table_of(record: Record) -> str | None:
 
 def entry_of(record: Record, on_replaced: OnReplaced = None) -> RowEntry:
     """Parse a record into an `RowEntry`."""
-    key: Fields | str | None = key_of(record)
+    key: Fields | str | None = None if record.key is None else key_spellings(record)[0]
     table = None
     if key and "{" in key and (fields := _object(record.key or b"", DECODER)) is not None:
         if isinstance(fields.get(TABLE), str):

@@ -14,6 +14,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.sql_types import sa
 
 ROWS_MIN: Final = 50
 """The smallest batch to load with COPY. For fewer rows, INSERT is just as fast."""
@@ -21,7 +22,7 @@ ROWS_MIN: Final = 50
 
 def copies(database: Database, count: int) -> bool:
     """Return whether `count` rows should be loaded with COPY."""
-    return count >= ROWS_MIN and database.engine.driver == "psycopg"
+    return count >= ROWS_MIN and database.can_copy
 
 
 def copy_rows(
@@ -42,10 +43,13 @@ def copy_rows(
         rows: The rows to load.
         upsert: The statement that replaces rows by key, or `None` to append only.
     """
-    sa, target = database.sa, database.qualified(table)
+    target = database.qualified(table)
     columns = ", ".join(map(database.quoted, names))
     types = [table.columns[name].type for name in names]  # a widened column needs a new temporary table
     temporary = f"streamlog_rows_{crc32(f'{target} {columns} {types}'.encode())}"
+    dialect = database.engine.dialect
+    processors = (kind.dialect_impl(dialect).bind_processor(dialect) for kind in types)
+    encoders = [(index, encode) for index, encode in enumerate(processors) if encode is not None]
     with connection.connection.driver_connection.cursor() as cursor:
         if upsert is not None:
             cursor.execute(
@@ -54,7 +58,6 @@ def copy_rows(
                 f"DELETE FROM {temporary}",  # the transaction may have used it already
                 prepare=False,
             )
-        encoders = _encoders(database, table, names)
         with cursor.copy(f"COPY {target if upsert is None else temporary} ({columns}) FROM STDIN") as copy:
             for row in rows:
                 copy.write_row(_encoded(row, encoders) if encoders else row)
@@ -63,17 +66,7 @@ def copy_rows(
         connection.execute(upsert.from_select(names, staged))
 
 
-Encoders = list[tuple[int, Any]]
-
-
-def _encoders(database: Database, table: Any, names: list[str]) -> Encoders:
-    """Return SQLAlchemy's bind processors for the columns, each with its column index."""
-    dialect = database.engine.dialect
-    found = (table.columns[name].type.dialect_impl(dialect).bind_processor(dialect) for name in names)
-    return [(index, encode) for index, encode in enumerate(found) if encode is not None]
-
-
-def _encoded(row: Sequence[Any], encoders: Encoders) -> list[Any]:
+def _encoded(row: Sequence[Any], encoders: list[tuple[int, Any]]) -> list[Any]:
     values = list(row)
     for index, encode in encoders:
         if values[index] is not None:

@@ -15,11 +15,11 @@ Source: PostgreSQL's "Streaming Replication Protocol" and "Logical Streaming Rep
 
 from __future__ import annotations
 
-import re
 import selectors
 import struct
 from typing import Any, Final
 
+from streamlog.connectors.databases.postgres_tables import quoted
 from streamlog.connectors.databases.postgres_values import OPTIONS
 from streamlog.runtime import Task, ThreadedRuntime
 
@@ -34,7 +34,6 @@ how long slot creation waits for open transactions.
 HEARTBEAT_MS: Final = 1_000
 PLUGIN: Final = "proto_version '1', publication_names '{}'"
 
-_LSN: Final = re.compile(r"([0-9A-F]+)/([0-9A-F]+)")
 _DATA: Final = ord("w")
 _DATA_AT: Final = 25
 _READ: Final = struct.Struct(">Q")
@@ -43,9 +42,8 @@ _STATUS: Final = struct.Struct(">cQQQQ?")
 
 def parse_lsn(text: str) -> int:
     """Parse an LSN such as `16/B374D848` into an integer."""
-    found = _LSN.fullmatch(text)
-    assert found is not None, text
-    return int(found[1], 16) << 32 | int(found[2], 16)
+    high, low = text.split("/")
+    return int(high, 16) << 32 | int(low, 16)
 
 
 def format_lsn(lsn: int) -> str:
@@ -106,7 +104,7 @@ class ChangeLog:
             publications: The names of the publications.
             session: An ordinary connection to the same server. Streaming ends when the server closes it.
         """
-        names = ",".join('"' + name.replace('"', '""') + '"' for name in publications).replace("'", "''")
+        names = ",".join(map(quoted, publications)).replace("'", "''")
         self._execute(f'START_REPLICATION SLOT "{slot}" LOGICAL {lsn} ({PLUGIN.format(names)})')
         self._confirmed = self.read_to = parse_lsn(lsn)
         self._heartbeat = self._runtime.spawn("streamlog-postgres-heartbeat", lambda: self._beat(session))

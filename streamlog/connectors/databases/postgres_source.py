@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.postgres_changes import Changes, TextRowDecoder
 from streamlog.connectors.databases.postgres_log import ChangeLog, format_lsn, parse_lsn
 from streamlog.connectors.databases.postgres_publications import Publications, publishes_updates
@@ -38,6 +39,7 @@ from streamlog.connectors.databases.postgres_snapshot import (
 )
 from streamlog.connectors.databases.postgres_tables import Catalog, Table
 from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
+from streamlog.connectors.databases.postgresql import PostgreSql
 from streamlog.connectors.running.source_part import Batch
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.runtime import WARNING, Logger, ThreadedRuntime
@@ -107,8 +109,8 @@ def postgres(
             option="tables",
             value=repr(tables)[:80],
         )
-    database = Database(url)
-    if database.engine.driver != "psycopg":
+    database = database_for(url)
+    if not isinstance(database, PostgreSql) or not database.is_psycopg:
         raise ConfigError(
             "change data capture requires a postgresql:// URL and the psycopg driver", option="url"
         )

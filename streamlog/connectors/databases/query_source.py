@@ -19,7 +19,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from functools import partial
 from tempfile import SpooledTemporaryFile
 from typing import Any, Final, NamedTuple
 from zlib import crc32
@@ -27,9 +26,10 @@ from zlib import crc32
 import msgspec
 
 from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
-from streamlog.connectors.databases.postgres_values import SETTINGS, adapt
 from streamlog.connectors.databases.seen_rows import SeenRows
+from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, ConnectorError
@@ -76,7 +76,7 @@ def query(
         raise ConfigError(
             "select=''; allowed: a table name or a SELECT statement", option="select", value=select
         )
-    return QuerySource(Database(url), select.strip().rstrip(";"), column, key or column, settle_ms)
+    return QuerySource(database_for(url), select.strip().rstrip(";"), column, key or column, settle_ms)
 
 
 class QuerySource:
@@ -88,11 +88,7 @@ class QuerySource:
         self._column = column
         self._key = key
         self._settle_ms = settle_ms
-        configure = {"psycopg": _configure_psycopg, "pymysql": database.session.configure_reading}.get(
-            database.engine.driver
-        )
-        if configure is not None:
-            database.sa.event.listen(database.engine, "connect", configure)
+        sa.event.listen(database.engine, "connect", database.configure_reading)
 
     def __call__(self, position: dict[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
@@ -121,7 +117,6 @@ class _Reader:
         self, database: Database, select: str, column: str, key: str, position: dict[str, Any]
     ) -> None:
         self._database = database
-        self._sa = sa = database.sa
         self._name = column
         self._column = sa.column(column)
         self._key = key
@@ -144,7 +139,7 @@ class _Reader:
                 if inspector.has_table(table.name, table.schema):
                     keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
                     self._is_unique = keys == [column] if keys else self._is_unique
-                    is_computed = database.dialect == "mysql" and (
+                    is_computed = database.has_session_offset and (
                         table.name in inspector.get_view_names(table.schema)
                         or any(
                             "computed" in column for column in inspector.get_columns(table.name, table.schema)
@@ -154,15 +149,15 @@ class _Reader:
                 self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))
             if connection.scalar(self._query(sa.literal_column("1"), self._column.is_(None)).limit(1)):
                 _warn("rows whose %r is NULL are not copied", column)
-        if is_computed and database.dialect == "mysql":
-            database.session.fixed_minutes = position.get(UTC_OFFSET, 0)
+        if is_computed and database.has_session_offset:
+            database.fixed_minutes = position.get(UTC_OFFSET, 0)
 
     def position(self) -> dict[str, Any]:
         """Return the position after the last batch."""
         if self._after is None:
             return {}
         needs_digests = len(self._seen) > 1 or not self._is_unique
-        minutes = self._database.session.fixed_minutes
+        minutes = self._database.fixed_minutes
         return {
             "after": self._after,
             **({UTC_OFFSET: minutes} if minutes else {}),
@@ -171,8 +166,8 @@ class _Reader:
 
     def follow_time_zone(self) -> None:
         """Adopt the UTC offset of a MySQL server, unless the position would then select other rows."""
-        session = self._database.session
-        stored, wanted = session.fixed_minutes, session.server_minutes
+        database = self._database
+        stored, wanted = database.fixed_minutes, database.server_minutes
         if stored is None or wanted in (stored, self._rejected_minutes):
             return
         if self._after is not None:
@@ -194,16 +189,16 @@ class _Reader:
                     *(zone_name(stored), zone_name(wanted)),
                 )
                 return
-        session.fixed_minutes = wanted
+        database.fixed_minutes = wanted
 
     def _surroundings(self, connection: Any, minutes: int) -> _Surroundings | None:
         """Describe the position at a UTC offset, or return `None` if no row has its value."""
-        session, count, value = self._database.session, self._sa.func.count(), self._literal(self._after)
-        previous, session.fixed_minutes = session.fixed_minutes, minutes
+        database, count, value = self._database, sa.func.count(), self._database.literal(self._after)
+        previous, database.fixed_minutes = database.fixed_minutes, minutes
         try:
-            session.follow_time_zone(connection)
+            database.follow_time_zone(connection)
         finally:
-            session.fixed_minutes = previous
+            database.fixed_minutes = previous
         checksums = [crc32(row[1]) for page in self._pages(connection, self._after) for row in page]
         if not checksums:
             return None
@@ -213,9 +208,7 @@ class _Reader:
     def end(self) -> Any:
         """Return the column's maximum value, or `None` if no value is greater than the position."""
         with self._database.transaction() as connection:
-            return _as_position(
-                connection.scalar(self._query(self._sa.func.max(self._column), self._is_new()))
-            )
+            return _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
 
     def batches(self, end: Any) -> Iterator[list[Record]]:
         """Yield the rows that were added at the position's value, then those up to and including `end`."""
@@ -225,11 +218,11 @@ class _Reader:
         while end is not None:
             column, is_new = self._column, self._is_new()
             with self._database.transaction() as connection:
-                values = self._query(column, is_new, column < self._literal(end)).order_by(column)
+                values = self._query(column, is_new, column < self._database.literal(end)).order_by(column)
                 bound = _as_position(connection.scalar(values.offset(ROWS_MAX - 1).limit(1)))
                 if bound is None:
                     bound, end = end, None
-                lower = self._query(self._sa.text("*"), is_new, column < self._literal(bound)).order_by(
+                lower = self._query(sa.text("*"), is_new, column < self._database.literal(bound)).order_by(
                     column
                 )
                 result = connection.execute(lower)
@@ -246,7 +239,7 @@ class _Reader:
     def _has_new_equal_rows(self, is_advancing: bool) -> bool:
         """Return whether the rows with the position's value must be read again."""
         with self._database.transaction() as connection:
-            count = connection.scalar(self._query(self._sa.func.count(), self._equals(self._after)))
+            count = connection.scalar(self._query(sa.func.count(), self._equals(self._after)))
         previous, self._count = self._count, count
         if not self._seen and count > 1 and count != previous:
             _warn(
@@ -277,7 +270,7 @@ class _Reader:
             yield (msgspec.msgpack.decode(spool.read(size), type=list[_Row]) for size in sizes)
 
     def _pages(self, connection: Any, value: Any) -> Iterator[list[_Row]]:
-        rows = self._query(self._sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
+        rows = self._query(sa.text("*"), self._equals(value)).limit(EQUAL_ROWS_MAX + 1)
         with connection.execute(rows, execution_options={"yield_per": ROWS_MAX}) as result:
             for page in result.partitions():
                 yield self._encoded(list(result.keys()), page)
@@ -302,20 +295,17 @@ class _Reader:
         return [(_as_key(row[key]), encode(dict(zip(names, row, strict=True)))) for row in rows]
 
     def _query(self, what: Any, *conditions: Any) -> Any:
-        return self._sa.select(what).select_from(self._from).where(*conditions)
+        return sa.select(what).select_from(self._from).where(*conditions)
 
     def _is_new(self) -> Any:
-        return self._column.is_not(None) if self._after is None else self._column > self._literal(self._after)
+        return (
+            self._column.is_not(None)
+            if self._after is None
+            else self._column > self._database.literal(self._after)
+        )
 
     def _equals(self, value: Any) -> Any:
-        return self._column == self._literal(value)
-
-    def _literal(self, value: Any) -> Any:
-        """Return an untyped literal that takes the column's type; positions store timestamps as strings."""
-        if self._database.dialect == "mysql":  # the session's offset is known once the transaction has begun
-            local = partial(self._database.session.local, value)
-            return self._sa.bindparam(None, callable_=local, type_=self._sa.types.NullType())
-        return self._sa.literal(value, self._sa.types.NullType())
+        return self._column == self._database.literal(value)
 
 
 def _index_of(names: list[str], name: str) -> int:
@@ -343,14 +333,6 @@ def _as_position(value: Any) -> Any:
             "a binary column cannot order the rows; use an integer, timestamp or text column"
         )
     return value if value is None or isinstance(value, (str, int, float)) else str(value)
-
-
-def _configure_psycopg(connection: Any, _: object) -> None:
-    """Configure a PostgreSQL connection to return values in the same form as the CDC source."""
-    adapt(connection)
-    for name, value in SETTINGS.items():
-        connection.execute(f"SET {name} = '{value}'")
-    connection.commit()
 
 
 def _warn(message: str, *arguments: object) -> None:

@@ -42,13 +42,15 @@ def change_of(target: Target, entry: RowEntry, row: Fields, key: object | None) 
     """Return the change that an entry makes to a row. Raise `ValueError` if its new key does not fit."""
     if entry.fields is not None:
         is_complete = row.keys() >= target.required
-        operation = INSERT if key is None else UPSERT if is_complete and target.allows_upsert else MERGE
+        operation = (
+            INSERT if key is None else UPSERT if is_complete and target.constraints.allows_upsert else MERGE
+        )
         if not is_complete and target.keys and entry.is_partial:
             operation = UPDATE
         return Change(entry.record, target, operation, row, key)
     if entry.truncates:
         return Change(entry.record, target, TRUNCATE, {})
-    new_key = target.by_column(entry.new_key or {}) if target.is_referenced else {}
+    new_key = target.by_column(entry.new_key or {}) if target.constraints.cascades else {}
     if target.keys and new_key.keys() >= set(target.keys):
         new_key = target.converted({name: new_key[name] for name in target.keys})
         return Change(entry.record, target, MOVE, row, key, new_key)
@@ -64,7 +66,7 @@ def orders_to_try(changes: list[Change]) -> list[list[Change]]:
     net = _net_changes(changes)
     if net is None:
         return [changes]
-    observed = [change for change in changes if change.target.triggers.exist]
+    observed = [change for change in changes if change.target.constraints.triggers]
     if not observed:
         return [net, changes]
     writes = {id(change) for change in net if change.operation != DELETE}
@@ -86,8 +88,10 @@ def _net_changes(changes: list[Change]) -> list[Change] | None:
     for index, change in enumerate(changes):
         rows, indexes = latest[change.target], last_index[change.target]
         if change.operation == DELETE:
-            has_cascaded = has_cascaded or (change.target.deletes_cascade and not is_captured(change.record))
-        elif change.operation == MOVE or (has_cascaded and change.target.foreign_keys):
+            has_cascaded = has_cascaded or (
+                any(change.target.constraints.cascades) and not is_captured(change.record)
+            )
+        elif change.operation == MOVE or (has_cascaded and change.target.constraints.foreign_keys):
             return None
         if change.operation == TRUNCATE:
             truncations[change.target] = change
@@ -155,12 +159,12 @@ def _replaces(change: Change, previous: Change) -> bool:
     omitted = [name for name in change.target.defaulted if name not in change.row]
     if previous.operation == DELETE:
         # The delete restores defaults and may cascade. Change data capture has records for cascaded changes.
-        return not omitted and (not change.target.is_referenced or is_captured(previous.record))
+        return not omitted and (not change.target.constraints.cascades or is_captured(previous.record))
     return previous.row.keys().isdisjoint(omitted)
 
 
 def _referenced_tables(target: Target, targets: Iterable[Target]) -> list[Target]:
-    names = {key["referred_table"] for key in target.foreign_keys}
+    names = {key["referred_table"] for key in target.constraints.foreign_keys}
     return [target for target in targets if target.table.name in names] if names else []
 
 
@@ -174,7 +178,7 @@ def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change
                 for at, change in enumerate(changes)
             },
         )
-        for key in target.foreign_keys
+        for key in target.constraints.foreign_keys
         if key["referred_table"] == target.table.name
     ]
     if not references:
@@ -182,8 +186,8 @@ def _referenced_rows_first(target: Target, changes: list[Change]) -> list[Change
 
     def parents(index: int) -> list[int]:
         row = changes[index].row
-        found = (rows.get(tuple(repr(row.get(name)) for name in columns)) for columns, rows in references)
-        return [item for item in found if item is not None]
+        indexes = (rows.get(tuple(repr(row.get(name)) for name in columns)) for columns, rows in references)
+        return [at for at in indexes if at is not None]
 
     return [changes[index] for index in _referenced_first(range(len(changes)), parents)]
 

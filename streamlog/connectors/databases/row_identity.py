@@ -21,6 +21,7 @@ from streamlog.connectors.databases.column_values import json_text
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, Fields, RowEntry
 from streamlog.connectors.databases.row_changes import Change, change_of
+from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.schema_headers import key_spellings, key_versions
@@ -134,7 +135,7 @@ class RowIdentity:
             self._adopt_stored_rows(target, [(entry, row)], [True])
             matches = target.equality.matches(row)
             with suppress(ValueError), self._database.transaction() as connection:
-                if connection.scalar(self._database.sa.select(1).where(*matches).limit(1)):
+                if connection.scalar(sa.select(1).where(*matches).limit(1)):
                     self._warn_of_fields(target, "keys", _difference(entry, key), "all tombstones")
                     return True
         return False
@@ -176,7 +177,8 @@ class RowIdentity:
         """Report keys that the table cannot tell apart."""
         table, keys = target.table.fullname, set(target.keys)
         if not keys and any(entry.key not in (None, {}) for entry in entries):
-            remedy = f"Set key={target.unique_columns[0]!r}" if target.unique_columns else "Add a primary key"
+            unique = [name for index in target.unique_indexes for name in index if name and len(index) == 1]
+            remedy = f"Set key={unique[0]!r}" if unique else "Add a primary key"
             self._warn(
                 target,
                 "keys",
@@ -204,11 +206,11 @@ class RowIdentity:
     def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
         """Give entries the spelling of their key that the text key columns already have, if any."""
         for name in target.keys:
-            if isinstance(target.types[name], self._database.sa.String):
+            if isinstance(target.types[name], sa.String):
                 self._adopt_stored_values(target, name, entries)
 
     def _adopt_stored_values(self, target: Target, name: str, entries: list[RowEntry]) -> None:
-        sa, column = self._database.sa, target.table.columns[name]
+        column = target.table.columns[name]
         choices = [(entry, found) for entry in entries if (found := _stored_spellings(target, name, entry))]
         wanted = list({spelling for _, spellings in choices for spelling in spellings})
         if not wanted:
@@ -238,7 +240,7 @@ class RowIdentity:
         """Give rows the key that a SQLite table has in another spelling, or that the batch has first."""
         if not target.spellings:
             return
-        sa, columns = self._database.sa, target.table.columns
+        columns = target.table.columns
         query = sa.select(*(columns[name] for name in target.spellings)).where(
             *(
                 columns[name].in_(sa.bindparam(f"k{at}", expanding=True))
@@ -287,7 +289,8 @@ def key_fields(target: Target, entry: RowEntry) -> Fields:
         key = json_text(key)
     if key is None or len(target.keys) != 1:
         return {}
-    return {target.keys[0]: int(key) if target.has_integer_key and _INTEGER.fullmatch(key) else key}
+    [name] = target.keys
+    return {name: int(key) if isinstance(target.types[name], sa.Integer) and _INTEGER.fullmatch(key) else key}
 
 
 def _fill(target: Target, entry: RowEntry, row: Fields) -> Fields:

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from importlib import import_module
 from typing import Any, Final
 
 from msgspec.structs import replace
 
-from streamlog.connectors.databases.databases import OVERRIDES_IDENTITY, Database, RowConflictError
+from streamlog.connectors.databases.databases import Database, RowConflictError
 from streamlog.connectors.databases.entries import Fields
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import (
@@ -22,6 +21,7 @@ from streamlog.connectors.databases.row_changes import (
     Change,
     runs,
 )
+from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 
@@ -36,7 +36,6 @@ class RowWriter:
 
     def __init__(self, database: Database, connection: Any) -> None:
         self._database = database
-        self._sa = database.sa
         self._connection = connection
         self._upserts: dict[tuple[object, ...], Any] = {}
         self._applied: list[Change] = []
@@ -50,7 +49,7 @@ class RowWriter:
         for run in runs(changes):
             target, operation = run[0].target, run[0].operation
             if operation == TRUNCATE:
-                self._connection.execute(self._sa.delete(target.table))
+                self._connection.execute(sa.delete(target.table))
             elif operation in (MOVE, UPDATE):
                 for change in run:
                     self._update(
@@ -60,7 +59,7 @@ class RowWriter:
                     )
             elif operation == MERGE:
                 self._merge(target, [change.row for change in run])
-            elif operation == UPSERT and target.triggers.precede_insert:
+            elif operation == UPSERT and any(target.constraints.triggers):
                 self._update_or_upsert(target, [change.row for change in run])
             elif operation == DELETE:
                 self._delete(target, [change.row for change in run])
@@ -142,11 +141,10 @@ class RowWriter:
                 write()
         except ValueError as error:
             failure = error
-            driver = self._connection.connection.driver_connection
-            if self._database.dialect == "sqlite" and not driver.in_transaction:
-                # RAISE(ROLLBACK) has ended the transaction. This one only serves to find the other rejections.
+            if self._database.has_rolled_back(self._connection):
+                # This transaction only serves to find the other rejections.
                 self._is_restarted = True
-                execute("BEGIN")
+                self._database.begin(self._connection)
                 self.apply(self._applied)
                 return ValueError(str(error))
             execute(f"ROLLBACK TO {savepoint}")
@@ -158,37 +156,31 @@ class RowWriter:
     def _delete(self, target: Target, rows: list[Fields]) -> None:
         if not target.keys:
             return
-        # PostgreSQL checks foreign keys at the end of the statement.
-        if self._database.dialect == "postgresql" and not target.equality.casts:
+        if self._database.deletes_by_list and not target.equality.casts:
             for condition in self._key_lists(target, rows):
-                self._connection.execute(self._sa.delete(target.table).where(condition))
+                self._connection.execute(sa.delete(target.table).where(condition))
             return
         parameters = [
             {f"streamlog_key_{index}": row[name] for index, name in enumerate(target.keys)} for row in rows
         ]
-        self._connection.execute(
-            self._sa.delete(target.table).where(*target.equality.matches({})), parameters
-        )
+        self._connection.execute(sa.delete(target.table).where(*target.equality.matches({})), parameters)
 
     def _key_lists(self, target: Target, rows: list[Fields]) -> Iterator[Any]:
         """Yield conditions that together select the rows. The keys must need no cast or collation."""
-        columns = self._sa.tuple_(*(target.table.columns[name] for name in target.keys))
+        columns = sa.tuple_(*(target.table.columns[name] for name in target.keys))
         for start in range(0, len(rows), KEYS_MAX):
             yield columns.in_(
                 [tuple(row[name] for name in target.keys) for row in rows[start : start + KEYS_MAX]]
             )
 
     def _exists(self, *conditions: Any) -> bool:
-        return bool(self._connection.scalar(self._sa.select(1).where(*conditions)))
+        return bool(self._connection.scalar(sa.select(1).where(*conditions)))
 
     def _update(self, target: Target, conditions: list[Any], values: Fields) -> bool:
         """Update the row that meets the conditions, and return whether it exists. A trigger may skip it."""
-        if (
-            values
-            and self._execute(target, self._sa.update(target.table).where(*conditions), [values]).rowcount
-        ):
+        if values and self._execute(target, sa.update(target.table).where(*conditions), [values]).rowcount:
             return True
-        return (not values or target.triggers.exist) and self._exists(*conditions)
+        return bool(not values or target.constraints.triggers) and self._exists(*conditions)
 
     def _require(self, target: Target, row: Fields) -> None:
         """Raise `ValueError` unless the table has a row with this key."""
@@ -197,13 +189,11 @@ class RowWriter:
 
     def _execute(self, target: Target, statement: Any, rows: list[Fields]) -> Any:
         """Execute an INSERT or UPDATE that sets the columns which all of the rows have."""
-        if not all(
-            name.isidentifier() for name in rows[0]
-        ):  # SQLAlchemy 2.0 binds `a b` and `a_b` to one value
+        if not all(map(str.isidentifier, rows[0])):  # SQLAlchemy 2.0 binds `a b` and `a_b` to one value
             aliases = {name: f"streamlog_{index}" for index, name in enumerate(rows[0])}
             types = {name: target.table.columns[name].type for name in aliases}
             statement = statement.values(
-                {name: self._sa.bindparam(aliases[name], type_=types[name]) for name in aliases}
+                {name: sa.bindparam(aliases[name], type_=types[name]) for name in aliases}
             )
             rows = [{aliases[name]: value for name, value in row.items()} for row in rows]
         return self._connection.execute(statement, rows)
@@ -214,30 +204,28 @@ class RowWriter:
         if is_upsert:
             signature = (target, *names)
             if signature not in self._upserts:
-                self._upserts[signature] = upsert_statement(self._database, target, names)
+                self._upserts[signature] = self._database.upsert(target.table, target.keys, names)
             upsert = self._upserts[signature]
-        if names and (is_upsert or target.allows_copy) and copies(self._database, len(rows)):
+        if names and (is_upsert or target.constraints.allows_copy) and copies(self._database, len(rows)):
             values = (tuple(map(row.get, names)) for row in rows)
             copy_rows(self._database, self._connection, target.table, names, values, upsert)
             return
         if set(map(len, rows)) != {len(names)} or target.computed_keys:
             rows = [{name: row.get(name) for name in names} for row in rows]
-        has_percent = "%" in "".join(names)  # PyMySQL does not unescape it in the clause after VALUES
-        if is_upsert and self._database.dialect == "mysql" and (target.has_other_unique_index or has_percent):
-            # MySQL's upsert overwrites any row with the same unique value.
-            insert = self._sa.insert(target.table)
+        has_other_index = [index.keys() for index in target.unique_indexes] not in ([], [set(target.keys)])
+        if is_upsert and not self._database.can_upsert(names, has_other_index):
+            insert = sa.insert(target.table)
             if len(rows) == 1 or self._attempt(lambda: self._execute(target, insert, rows)):
                 self._merge(target, rows)
         else:
-            statement = _insert_statement(self._database, target) if upsert is None else upsert
-            if self._database.dialect == "postgresql" and len(rows) > 1:
-                # RETURNING makes SQLAlchemy send one statement. psycopg's `executemany` logs each failure.
-                statement = statement.returning(self._sa.literal_column("1"))
-            self._execute(target, statement, rows)
+            statement = self._database.insert(target.table) if upsert is None else upsert
+            self._execute(
+                target, self._database.for_many_rows(statement) if len(rows) > 1 else statement, rows
+            )
 
     def _merge(self, target: Target, rows: list[Fields]) -> None:
         """Update or else insert each row. A row with another value in an identity column fails to be inserted."""
-        insert = _insert_statement(self._database, target)
+        insert = self._database.insert(target.table)
         for row in rows:
             values = {name: row.get(name) for name in target.written_columns(row)}
             if not self._update(target, _same_row(target, row), _settable(target, values)):
@@ -247,7 +235,7 @@ class RowWriter:
 
     def _update_or_upsert(self, target: Target, rows: list[Fields]) -> None:
         """Keep existing rows away from a BEFORE INSERT trigger. It may still give a new row an existing key."""
-        can_list = self._database.dialect != "sqlite" and not target.equality.casts
+        can_list = self._database.can_list_keys and not target.equality.casts
         if can_list and len(rows) > 1 and not any(map(self._exists, self._key_lists(target, rows))):
             self._write(target, rows, is_upsert=True)
             return
@@ -267,29 +255,3 @@ def _settable(target: Target, row: Fields) -> Fields:
     """Return the values that an UPDATE can set."""
     fixed = target.identities | target.computed
     return {name: value for name, value in row.items() if name not in fixed}
-
-
-def _insert_statement(database: Database, target: Target) -> Any:
-    statement = import_module(f"sqlalchemy.dialects.{database.dialect}").insert(target.table)
-    return statement.execution_options(**{OVERRIDES_IDENTITY: True}) if target.identities else statement
-
-
-def upsert_statement(database: Database, target: Target, names: list[str]) -> Any:
-    """Build a statement that inserts a row, or else sets these columns in the row with the same key."""
-    sa, statement, keys = database.sa, _insert_statement(database, target), target.keys
-    changed = [name for name in names if name not in keys]
-    if database.dialect == "mysql":
-        return statement.on_duplicate_key_update({name: statement.inserted[name] for name in changed or keys})
-    values = {name: statement.excluded[name] for name in changed if name not in target.identities}
-    condition = None
-    if fixed := [name for name in changed if name in target.identities]:
-        # SQL cannot raise an error, so a failing cast rejects a value that the update would have to ignore.
-        is_same = sa.and_(*(target.table.columns[name] == statement.excluded[name] for name in fixed))
-        message = sa.literal_column("'a column that is GENERATED ALWAYS AS IDENTITY cannot change'")
-        condition = sa.cast(sa.case((is_same, sa.literal_column("'true'")), else_=message), sa.Boolean)
-        values = values or {
-            name: target.table.columns[name] for name in keys if name not in target.identities
-        }
-    if not values:
-        return statement.on_conflict_do_nothing(index_elements=keys)
-    return statement.on_conflict_do_update(index_elements=keys, set_=values, where=condition)

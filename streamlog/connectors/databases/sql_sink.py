@@ -31,6 +31,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
+from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.entries import (
     ReplacementWarner,
     RowEntry,
@@ -42,11 +43,13 @@ from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
-from streamlog.connectors.databases.row_statements import RowWriter, upsert_statement
+from streamlog.connectors.databases.row_statements import RowWriter
+from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_definitions import TableDefinitions
-from streamlog.connectors.databases.table_names import NameSource, TableName, is_valid, resolve, split
+from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.running.refusals import Refusal, Refused
+from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
 from streamlog.runtime import WARNING, Logger
@@ -80,24 +83,16 @@ def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evol
     """
     if table is not None and (not table or _is_reserved(table)):
         raise ConfigError(f"table={table!r}; allowed: another name", option="table", value=table)
-    database = Database(url)
-    if database.dialect == "sqlite":
-        _check_file(url, database.engine.url.database)
+    database = database_for(url)
+    database.check_destination(url)
     return SqlSink(database, table, key, auto_evolve)
 
 
-def _check_file(url: str, file: str | None) -> None:
-    """Reject a SQLite URL whose file name is empty, and warn of one that selects an in-memory database."""
-    if file == "":
-        raise ConfigError(f"{url!r} names no file; allowed: sqlite:///FILE", option="url", value=url)
-    if file in (None, ":memory:", "file::memory:"):
-        message = "%s is an in-memory database, so its rows are lost when the sink stops; use sqlite:///FILE"
-        Logger("streamlog.connectors").log(WARNING, message, url)
-
-
-class SqlSink:
+class SqlSink(Sink):
     """A sink that writes records as table rows."""
 
+    keeps_positions = True
+    waits_for_records = True
     reads = "columns"
 
     def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
@@ -112,7 +107,6 @@ class SqlSink:
         self._has_warned = False
         self._warn_of_encoding = ReplacementWarner()
         self._has_checked_keys = False
-        sa = database.sa
         self._offsets = offsets = sa.table(
             OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger)
         )
@@ -123,28 +117,18 @@ class SqlSink:
         )
 
     def close(self) -> None:
-        """Close the connections. They are reopened on demand."""
         self._moved_keys = MovedKeys()
         self._database.close()
 
     def positions(self) -> Mapping[str, int]:
-        """Return the next offset for each partition."""
         self._targets, self._names = {}, {}
-        sa = self._database.sa
         with self._database.transaction() as connection:
             self._database.lock_definition(connection, OFFSETS)
-            sa.Table(
+            self._database.new_table(
                 OFFSETS,
-                sa.MetaData(),
-                sa.Column("place", self._definitions.key_type(sa.Text()), primary_key=True),
+                sa.Column("place", self._database.key_type(sa.Text()), primary_key=True),
                 sa.Column("next_offset", sa.BigInteger, nullable=False),
-                *(
-                    [sa.CheckConstraint("1", name=_KEYS_CHECKED)]
-                    if self._database.dialect == "sqlite"
-                    else []
-                ),
                 comment=_KEYS_CHECKED,
-                **self._definitions.table_options(),
             ).create(connection, checkfirst=True)
             table = sa.Table(OFFSETS, sa.MetaData(), autoload_with=connection)
             self._has_checked_keys = has_marker(table, _KEYS_CHECKED)
@@ -178,15 +162,9 @@ class SqlSink:
         self._apply([], markers)
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
-        """Write rows and offsets in one transaction.
-
-        Raises:
-            Refused: Some records were rejected. No rows have been written.
-        """
         self._write(records, positions, may_wait=False)
 
     def write_if_complete(self, records: list[Record], positions: Mapping[str, int]) -> bool:
-        """Like `write`, but write nothing and return `False` if later records may satisfy a constraint."""
         return self._write(records, positions, may_wait=True)
 
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
@@ -233,10 +211,13 @@ class SqlSink:
             if error := self._invalid_table(name, entries[0].record):
                 refused += [(entry.record, error) for entry in entries]
             else:
-                found = self._table_changes(name, entries)
-                changes += self._identity.without_outdated(found, moved) if moved else found.changes
-                refused += found.refused
-                if found.is_by_fields and (marker := _marker(self._targets[name])) not in self._positions:
+                identified = self._table_changes(name, entries)
+                changes += self._identity.without_outdated(identified, moved) if moved else identified.changes
+                refused += identified.refused
+                if (
+                    identified.is_by_fields
+                    and (marker := _marker(self._targets[name])) not in self._positions
+                ):
                     positions[marker] = 0
         if refused:
             raise Refused(refused)
@@ -260,7 +241,7 @@ class SqlSink:
             return None
         if "\0" not in name:
             with self._database.transaction() as connection:
-                if is_valid(self._resolve(connection, name, record), self._database.dialect):
+                if self._database.is_table_identifier(self._resolve(connection, name, record).name):
                     return None
         return ValueError(f"{name!r:.100} is invalid or too long for a table name; rename it with transform=")
 
@@ -268,9 +249,9 @@ class SqlSink:
         target = self._targets.get(name)
         if target is not None and target.has_columns_for(entries):
             with suppress(ConnectorError):
-                found = self._identified(target, entries)
-                if not found.refused:
-                    return found
+                identified = self._identified(target, entries)
+                if not identified.refused:
+                    return identified
         target = self._load(name, entries[0].record, [])  # the definition is unknown, or may have changed
         if target is None or not target.has_columns_for(entries):
             errors = [(entry.record, self._definitions.invalid_name(entry, target)) for entry in entries]
@@ -279,16 +260,16 @@ class SqlSink:
             target = self._load(name, entries[0].record, entries)
         if target is None:
             return Identified([], [], False)
-        found = self._identified(target, entries)
-        if any(isinstance(error, ColumnTypeError) for _, error in found.refused):
+        identified = self._identified(target, entries)
+        if any(isinstance(error, ColumnTypeError) for _, error in identified.refused):
             self._targets[name] = target = self._definitions.widened(target, entries)
-            found = self._identified(target, entries)
+            identified = self._identified(target, entries)
         by_record = {id(entry.record): entry for entry in entries}
-        for index, (record, error) in enumerate(found.refused):
+        for index, (record, error) in enumerate(identified.refused):
             if isinstance(error, ColumnTypeError):
                 advice = self._definitions.advice(target, by_record[id(record)])
-                found.refused[index] = (record, ValueError(f"{error}{advice}"))
-        return found
+                identified.refused[index] = (record, ValueError(f"{error}{advice}"))
+        return identified
 
     def _identified(self, target: Target, entries: list[RowEntry]) -> Identified:
         marker, offsets = _marker(target), self._offsets
@@ -300,7 +281,7 @@ class SqlSink:
 
     def _load(self, name: str, record: Record, entries: list[RowEntry]) -> Target | None:
         """Read the definition of a record's table, after giving it the columns that `entries` need."""
-        sa, offsets = self._database.sa, self._offsets
+        offsets = self._offsets
         with self._database.transaction() as connection:
             target = self._definitions.target_for(
                 connection, self._resolve(connection, name, record), entries
@@ -339,15 +320,15 @@ class SqlSink:
             return False
         names = {self._table or table_of(record) or record.topic for record in records}
         target = self._existing(names.pop(), records[0]) if len(names) == 1 else None
-        if target is None or target.shape is None:
+        if target is None or target.decoder is None:
             return False
         ignores_keys = self._identity.has_warned(target) and (
             not target.keys or _marker(target) in self._positions
         )
-        rows, columns = target.shape.rows(records, ignores_keys), target.shape.names
+        rows, columns = target.decoder.rows(records, ignores_keys), target.decoder.names
         if rows is None:
             return False
-        upsert = upsert_statement(self._database, target, columns) if target.keys else None
+        upsert = self._database.upsert(target.table, target.keys, columns) if target.keys else None
         try:
             with self._transaction(positions, defers=False) as connection:
                 copy_rows(self._database, connection, target.table, columns, rows, upsert)
@@ -361,11 +342,7 @@ class SqlSink:
         def attempt(ordered: list[Change]) -> None:
             with self._transaction(positions) as connection:
                 if not is_checked:
-                    connection.exec_driver_sql(
-                        "SET foreign_key_checks = 0"
-                        if self._database.dialect == "mysql"
-                        else "SET LOCAL session_replication_role = replica"
-                    )
+                    connection.exec_driver_sql(self._database.without_foreign_keys)
                 RowWriter(self._database, connection).apply(ordered)
 
         first, *others = orders_to_try(changes)
@@ -399,8 +376,7 @@ class SqlSink:
             )
             return False
         finally:
-            if self._database.dialect == "mysql":
-                self._database.close()  # the setting lasts for the session
+            self._database.restore_foreign_keys()
         self._warn_once(
             "captured changes violate a constraint in the order in which they arrive, "
             "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)",
@@ -412,8 +388,8 @@ class SqlSink:
         for defers in (True, False):  # a deferred constraint fails at commit, which identifies no row
             try:
                 with self._transaction(positions, defers) as connection:
-                    if not defers and self._database.dialect == "postgresql":
-                        connection.exec_driver_sql("SET CONSTRAINTS ALL IMMEDIATE")
+                    if not defers:
+                        self._database.set_constraints(connection, "IMMEDIATE")
                     refused = RowWriter(self._database, connection).apply_valid(changes)
                     if refused:
                         raise Refused(refused)
@@ -426,17 +402,17 @@ class SqlSink:
     def _transaction(self, positions: Mapping[str, int], defers: bool = True) -> Iterator[Any]:
         """Yield a connection in a transaction that also stores the positions."""
         with self._database.transaction() as connection:
-            if self._database.dialect == "sqlite" and not positions:
-                connection.exec_driver_sql("BEGIN")  # sqlite3 does not send BEGIN before a savepoint
+            if not positions:
+                self._database.begin(connection)
             self._store(connection, positions)
-            if defers and self._database.dialect == "postgresql":
-                connection.exec_driver_sql("SET CONSTRAINTS ALL DEFERRED")
+            if defers:
+                self._database.set_constraints(connection, "DEFERRED")
             yield connection
         self._positions = {**self._positions, **positions}
 
     def _store(self, connection: Any, positions: Mapping[str, int]) -> None:
         """Store the offsets unless another worker has changed them. This fences off zombie workers."""
-        sa, offsets, known = self._database.sa, self._offsets, self._positions
+        offsets, known = self._offsets, self._positions
         new = [{"place": name, "next_offset": at} for name, at in positions.items() if name not in known]
         moved = [
             {"name": name, "old": known[name], "new": at} for name, at in positions.items() if name in known

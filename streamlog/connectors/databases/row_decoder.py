@@ -19,6 +19,7 @@ import msgspec
 from streamlog.connectors.databases.column_values import Converter
 from streamlog.connectors.databases.entries import ORIGIN
 from streamlog.connectors.databases.postgres_changes import TABLE
+from streamlog.connectors.databases.sql_types import sa
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 from streamlog.values.numbers import DECODER, is_exact
@@ -150,13 +151,10 @@ def _decoder(fields: list[Field]) -> Any:
     return msgspec.json.Decoder(row, float_hook=Decimal).decode
 
 
-def shape_of(
-    sa: Any, table: Any, keys: list[str], converters: Mapping[str, Converter]
-) -> ExactRowDecoder | None:
+def decoder_for(table: Any, keys: list[str], converters: Mapping[str, Converter]) -> ExactRowDecoder | None:
     """Return the `ExactRowDecoder` for a PostgreSQL table, or `None` if a column does not map to a single JSON type.
 
     Args:
-        sa: The `sqlalchemy` module.
         table: The SQLAlchemy table. It must have all of the `ORIGIN` columns or none.
         keys: The columns that identify a row.
         converters: The converter of each writable column.
@@ -174,7 +172,7 @@ def shape_of(
         if name in origin:
             continue
         column = table.columns[name]
-        kind = next((found for of, found in json_types if isinstance(column.type, of)), None)
+        kind = next((json_type for of, json_type in json_types if isinstance(column.type, of)), None)
         if kind is None or (kind is float and name in keys):
             return None
         if any(mark in name for mark in '"\\') or not name.isprintable():
