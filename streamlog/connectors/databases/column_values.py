@@ -21,8 +21,8 @@ from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.sql_types import is_number_type, sa
-from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import ENCODER, FLOAT_DIGITS, NON_FINITE, is_exact
 from streamlog.values.times import in_utc, time_of, timestamp_of, without_date_zone
 
@@ -46,12 +46,8 @@ def json_text(value: Any) -> str:
 
 def warn_of_text(column: str, destination: str) -> None:
     """Log that a typed column has become text, which changes how its values compare."""
-    Logger("streamlog.connectors").log(
-        WARNING,
-        "column %r of %s has become text, because no other type holds all its values",
-        column,
-        destination,
-    )
+    message = "it has become text, because no other type holds all its values"
+    pitfalls.warn("column-became-text", f"column {column!r} of {destination}", message, count=0)
 
 
 def converter_for(kind: Any, holds_nan: bool = False, default: Converter | None = None) -> Converter:

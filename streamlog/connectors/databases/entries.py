@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.column_values import as_integer
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
@@ -21,7 +22,6 @@ from streamlog.connectors.running.schema_headers import (
 from streamlog.files.column_types import types_of
 from streamlog.files.json_numbers import quote_non_finite
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger
 from streamlog.values.numbers import DECODER
 
 KEY: Final = "key"
@@ -88,21 +88,8 @@ class RowEntry(msgspec.Struct, gc=False):
 
 
 class ReplacementWarner:
-    """An `OnReplaced` function that warns once for each topic."""
-
-    def __init__(self) -> None:
-        self._topics: set[str] = set()
-
     def __call__(self, record: Record) -> None:
-        if record.topic not in self._topics:
-            self._topics.add(record.topic)
-            message = (
-                "topic %r has bytes that are not UTF-8, first at offset %d of partition %d. They are stored as "
-                "U+FFFD; to keep them, convert the records with transform="
-            )
-            Logger("streamlog.connectors").log(
-                WARNING, message, record.topic, record.offset, record.partition
-            )
+        pass
 
 
 def fields_of(record: Record, decoder: Any, on_replaced: OnReplaced = None) -> Fields:
@@ -110,13 +97,11 @@ def fields_of(record: Record, decoder: Any, on_replaced: OnReplaced = None) -> F
     fields = _object(record.value or b"", decoder)
     if fields is not None:
         return fields
-    text = _decoded(record.value, record, on_replaced)
+    text = _decoded(record.value, record)
     if text and "{" in text and (fields := _object(quote_non_finite(text.encode()), decoder)) is not None:
         return fields
     headers = {
-        name: _decoded(content, record, on_replaced)
-        for name, content in record.headers
-        if name not in SCHEMA_HEADERS
+        name: _decoded(content, record) for name, content in record.headers if name not in SCHEMA_HEADERS
     }
     if record.value and record.value[:1] == b'"' and value_schema(record):
         with suppress(msgspec.DecodeError):  # a transform may have replaced the JSON
@@ -139,7 +124,7 @@ def table_of(record: Record) -> str | None:
     return None if record.key is None or _TABLE_FIELD not in record.key else entry_of(record).table
 
 
-def entry_of(record: Record, on_replaced: OnReplaced = None) -> RowEntry:
+def entry_of(record: Record) -> RowEntry:
     """Parse a record into an `RowEntry`."""
     key: Fields | str | None = None if record.key is None else key_spellings(record)[0]
     table = None
@@ -149,20 +134,21 @@ def entry_of(record: Record, on_replaced: OnReplaced = None) -> RowEntry:
         key = fields
     if record.value is None and (record.key is not None or _TRUNCATION in record.headers):
         return RowEntry(record, None, key, table)
-    fields = fields_of(record, DECODER, on_replaced)
+    fields = fields_of(record, DECODER)
     if record.headers and (types := types_of(record.headers)):
         return RowEntry(record, types.convert(dict(fields)), key, table, fields)
     return RowEntry(record, fields, key, table)
 
 
-def _decoded(content: bytes | None, record: Record, on_replaced: OnReplaced) -> str | None:
+def _decoded(content: bytes | None, record: Record) -> str | None:
     if content is None:
         return None
     try:
         return content.decode()
     except UnicodeDecodeError:
-        if on_replaced is not None:
-            on_replaced(record)
+        location = f"offset {record.offset} of partition {record.partition}"
+        message = f"bytes that are not UTF-8 are stored as U+FFFD, first at {location}"
+        pitfalls.warn("invalid-utf8-replaced", f"topic {record.topic!r}", message, count=0)
         return content.decode("utf-8", "replace")
 
 
@@ -170,7 +156,7 @@ def _object(content: bytes, decoder: Any) -> Fields | None:
     if content[:1] != b"{" and not content.lstrip().startswith(b"{"):
         return None
     try:
-        found: Fields = decoder.decode(content)
+        fields: Fields = decoder.decode(content)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return None
-    return found
+    return fields

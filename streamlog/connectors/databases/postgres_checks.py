@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from streamlog.connectors.databases.postgres_publications import is_blocked
 from streamlog.connectors.databases.postgres_tables import GENERATED_SINCE, OPERATIONS, Table, quoted
@@ -40,6 +40,15 @@ WHERE row_security_active(t.oid) AND NOT coalesce((
 """The tables whose policies apply to the current user, unless they plainly allow reading every row."""
 
 
+class Limitation(NamedTuple):
+    """The arguments of a named warning. The default remedy is the catalogue's."""
+
+    name: str
+    subject: str
+    message: str
+    remedy: str | None = None
+
+
 def check_server(connection: Any) -> None:
     """Raise `ConnectorError` if the server cannot provide a change log."""
     version = connection.info.server_version
@@ -58,7 +67,7 @@ def check_standby_names(connection: Any) -> None:
     """Raise `ConnectorError` if the server could make every commit wait for the connector."""
     [(names,)] = connection.execute(_STANDBYS).fetchall()
     if _ANY_STANDBY.search(names) and not _QUORUM.match(names):
-        raise ConnectorError(_standby_message(names))
+        raise ConnectorError(f"{_standby_message(names)}; list the standbys by name instead of *")
 
 
 def check_topics(tables: list[Table]) -> None:
@@ -134,67 +143,73 @@ def check_readable(connection: Any, tables: list[Table]) -> None:
                 ) from None
 
 
-def limitations(connection: Any, tables: list[Table], owns_publication: bool) -> Iterator[str]:
-    """Yield a message for each way in which a copy of the tables can differ from them."""
+def limitations(connection: Any, tables: list[Table], owns_publication: bool) -> Iterator[Limitation]:
+    """Yield each way in which a copy of the tables can differ from them."""
     [(standbys,)] = connection.execute(_STANDBYS).fetchall()
     if _ANY_STANDBY.search(standbys):
-        yield _standby_message(standbys)
+        yield Limitation("cdc-synchronous-standby", "the server", _standby_message(standbys))
     oids = [table.root.oid for table in tables]
     for table in tables:
-        yield from _operation_limitations(table, owns_publication)
+        subject = f"table {table.name}"
+        yield from _operation_limitations(table, subject, owns_publication)
         if table.unpublished_generated:
             is_supported = connection.info.server_version >= GENERATED_SINCE
             rule = (
                 "only stored ones, if the publication says so" if is_supported else "none before version 18"
             )
-            yield (
-                f"records of {table.name} omit the generated columns {', '.join(table.unpublished_generated)} "
-                f"(PostgreSQL publishes {rule}); define them in the copy"
-            )
+            columns = ", ".join(table.unpublished_generated)
+            message = f"records omit the generated columns {columns} (PostgreSQL publishes {rule})"
+            yield Limitation("cdc-generated-columns", subject, message)
         if table.is_partitioned:
-            yield from _partition_limitations(table)
+            yield from _partition_limitations(table, subject)
         elif children := [name for (name,) in connection.execute(_CHILDREN, [table.root.oid, oids])]:
-            yield (
-                f"rows of {', '.join(children)} are not copied with {table.name}, from which they inherit; "
-                "list these tables too"
+            message = (
+                f"rows of {', '.join(children)} are not copied with {table.name}, from which they inherit"
             )
+            yield Limitation("cdc-inherited-tables", subject, message)
         if restricted := _restricted(connection, table):
-            yield (
+            message = (
                 f"row-level security may hide rows of {restricted} from the connector, so rows or their large "
-                f"values can be missing; run ALTER ROLE {quoted(connection.info.user)} BYPASSRLS"
+                "values can be missing"
             )
+            remedy = f"Run ALTER ROLE {quoted(connection.info.user)} BYPASSRLS"
+            yield Limitation("cdc-row-security", subject, message, remedy)
 
 
-def _operation_limitations(table: Table, owns_publication: bool) -> Iterator[str]:
+def _operation_limitations(table: Table, subject: str, owns_publication: bool) -> Iterator[Limitation]:
     membership, problem = table.membership, table.identity_problem
     if membership is None:
         return
     if is_blocked(table):
-        yield (
+        message = (
             f"PostgreSQL rejects updates and deletes of {table.name} for all clients, because the publication "
             f"{membership.publication!r} includes them and {problem}"
         )
+        yield Limitation("cdc-blocks-updates", subject, message)
     elif problem:
-        yield f"a copy of {table.name} receives new rows but cannot follow updates and deletes, because {problem}"
+        message = f"a copy of {table.name} receives new rows but cannot follow updates and deletes, because {problem}"
+        yield Limitation("cdc-no-replica-identity", subject, message)
     missing = [operation.upper() for operation in OPERATIONS if operation not in membership.operations]
     if missing and not owns_publication:
-        yield (
-            f"a copy of {table.name} will miss changes, because the publication {membership.publication!r} "
+        message = (
+            f"a copy will miss changes, because the publication {membership.publication!r} "
             f"does not publish {', '.join(missing)}"
         )
+        yield Limitation("cdc-unpublished-operations", subject, message)
 
 
-def _partition_limitations(table: Table) -> Iterator[str]:
-    yield (
-        f"{table.name} is partitioned, and PostgreSQL does not report rows that are added or removed by "
-        f"attaching, detaching, dropping or truncating a partition. After such a change, {NEW_SNAPSHOT}"
+def _partition_limitations(table: Table, subject: str) -> Iterator[Limitation]:
+    message = (
+        "it is partitioned, and PostgreSQL does not report rows that are added or removed by "
+        "attaching, detaching, dropping or truncating a partition"
     )
+    yield Limitation("cdc-partitioned-table", subject, message, f"After such a change, {NEW_SNAPSHOT}")
     if unlogged := [part.name for part in table.parts if not part.is_logged]:
-        yield f"changes to {table.name} are not copied for its unlogged or foreign partitions {', '.join(unlogged)}"
+        message = f"changes are not copied for its unlogged or foreign partitions {', '.join(unlogged)}"
+        yield Limitation("cdc-unlogged-partitions", subject, message)
     if table.relation.keys and (table.relation.is_key_deferrable or table.root.identity == "i"):
-        yield (
-            f"new partitions of {table.name} do not inherit its replica identity; set one on each, or PostgreSQL "
-            "may reject their updates and deletes"
+        yield Limitation(
+            "cdc-partition-identity", subject, "new partitions do not inherit its replica identity"
         )
 
 
@@ -208,5 +223,5 @@ def _restricted(connection: Any, table: Table) -> str | None:
 def _standby_message(names: str) -> str:
     return (
         f"synchronous_standby_names is {names!r}, so the connector would count as a synchronous standby and the "
-        "application's commits could wait for it; list the standbys by name instead of *"
+        "application's commits could wait for it"
     )

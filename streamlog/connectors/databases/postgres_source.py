@@ -21,6 +21,7 @@ from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
+from streamlog import pitfalls
 from streamlog.connectors.databases import postgres_checks as checks
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
@@ -42,7 +43,7 @@ from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
 from streamlog.connectors.databases.postgresql import PostgreSql
 from streamlog.connectors.running.source_part import Batch
 from streamlog.errors import ConfigError, ConnectorError
-from streamlog.runtime import WARNING, Logger, ThreadedRuntime
+from streamlog.runtime import ThreadedRuntime
 
 TRANSACTION_ROWS_MAX: Final = ROWS_MAX // 2
 """A transaction with at most this many changes is never split across batches."""
@@ -79,6 +80,7 @@ _SYSTEM: Final = "SELECT system_identifier::text FROM pg_control_system()"
 _BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 _SESSION_OPTIONS: Final = "-c synchronous_commit=local"
 """The connector's own commits never wait for a standby."""
+_NEW_SNAPSHOT: Final = f"To correct the copy, {checks.NEW_SNAPSHOT}"
 
 
 def postgres(
@@ -254,7 +256,7 @@ class PostgresSource:
                 option="tables",
             )
         if cause := self._slot_problem(connection, position) or self._table_problem(tables, position):
-            raise ConnectorError(_lost(cause))
+            raise ConnectorError(f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}")
         if "snapshot" in position:
             checks.check_readable(connection, tables)
         return self._reviewed(connection, tables, position)
@@ -313,20 +315,23 @@ class PostgresSource:
         self._warn(checks.limitations(connection, tables, self._publication is None))
         identifiers = self._identifiers(tables)
         before, now = position.get("memberships", ()), identifiers.get("memberships", ())
+        message = (
+            f"it was added to the publication {self._publication!r} again, or its row filter or column list "
+            "changed. Rows copied earlier are not updated"
+        )
         self._warn(
-            f"table {table.name} was added to the publication {self._publication!r} again, or its row filter or "
-            f"column list changed. Rows copied earlier are not updated; {checks.NEW_SNAPSHOT}"
+            checks.Limitation("cdc-publication-changed", f"table {table.name}", message, _NEW_SNAPSHOT)
             for table, old, new in zip(tables, before, now, strict=False)
             if old != new
         )
         return {**position, **identifiers}
 
-    def _warn(self, messages: Iterable[str]) -> None:
-        """Log each message once, however often the connector reconnects."""
-        for message in messages:
-            if message not in self._warnings:
-                self._warnings.append(message)
-                Logger("streamlog.connectors").log(WARNING, "connector %s: %s", self._name, message)
+    def _warn(self, limitations: Iterable[checks.Limitation]) -> None:
+        """Log warnings, and keep them for `details`."""
+        for name, subject, message, remedy in limitations:
+            pitfalls.warn(name, f"connector {self._name!r}, {subject}", message, count=0, remedy=remedy)
+            if (text := pitfalls.describe(name, subject, message, remedy)) not in self._warnings:
+                self._warnings.append(text)
 
     # -- the snapshot ----------------------------------------------------------------------------------------
 
@@ -395,11 +400,12 @@ class PostgresSource:
                 cause = self._table_problem(tables, position)
                 if cause is None:
                     return self._reviewed(connection, tables, position)
-            self._warn([_lost(cause)])
+            self._warn([checks.Limitation("cdc-changes-lost", cause, "changes are lost", _NEW_SNAPSHOT)])
         except LockNotAvailable:
             pass  # the application is altering a table; the next check sees the result
         except ConfigError as error:
-            self._warn([f"a captured table was dropped or renamed: {error}"])
+            message = f"one was dropped or renamed: {error}"
+            self._warn([checks.Limitation("cdc-changes-lost", "captured tables", message, _NEW_SNAPSHOT)])
         return position
 
 
@@ -458,7 +464,3 @@ def _advanced(position: Position, changes: Changes) -> Position:
 def _select_lsn(connection: Any, statement: str) -> int:
     [(lsn,)] = connection.execute(statement).fetchall()
     return parse_lsn(lsn)
-
-
-def _lost(cause: str) -> str:
-    return f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}"

@@ -25,6 +25,7 @@ from zlib import crc32
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
@@ -34,7 +35,7 @@ from streamlog.connectors.databases.table_names import NameSource, is_table_name
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger, ThreadedRuntime
+from streamlog.runtime import ThreadedRuntime
 from streamlog.values.numbers import ENCODER
 
 ROWS_MAX: Final = 2_000
@@ -118,6 +119,7 @@ class _Reader:
     ) -> None:
         self._database = database
         self._name = column
+        self._subject = f"query {select!r}"
         self._column = sa.column(column)
         self._key = key
         self._after = position.get("after")
@@ -148,7 +150,8 @@ class _Reader:
             else:  # the statement may end in a comment
                 self._from = sa.text("({}\n) AS source_rows".format(select.replace(":", "\\:")))
             if connection.scalar(self._query(sa.literal_column("1"), self._column.is_(None)).limit(1)):
-                _warn("rows whose %r is NULL are not copied", column)
+                message = f"rows whose {column!r} is NULL are not copied"
+                pitfalls.warn("query-skips-null", self._subject, message, count=0)
         if is_computed and database.has_session_offset:
             database.fixed_minutes = position.get(UTC_OFFSET, 0)
 
@@ -183,11 +186,11 @@ class _Reader:
                 or (new.lower != old.lower and new.higher != old.higher)
             ):
                 self._rejected_minutes = wanted
-                _warn(
-                    "the rows depend on the time zone, so the source keeps the UTC offset of its position, %s, "
-                    "although the server's is %s. This also applies to NOW()",
-                    *(zone_name(stored), zone_name(wanted)),
+                message = (
+                    "the rows depend on the time zone, so the source keeps the UTC offset of its position, "
+                    f"{zone_name(stored)}, although the server's is {zone_name(wanted)}. This also applies to NOW()"
                 )
+                pitfalls.warn("query-keeps-utc-offset", self._subject, message, count=0)
                 return
         database.fixed_minutes = wanted
 
@@ -242,10 +245,11 @@ class _Reader:
             count = connection.scalar(self._query(sa.func.count(), self._equals(self._after)))
         previous, self._count = self._count, count
         if not self._seen and count > 1 and count != previous:
-            _warn(
-                "%d rows have the value %r in column %r, and the stored position counts all of them as copied",
-                *(count, self._after, self._name),
+            message = (
+                f"{count} rows have the value {self._after!r} in column {self._name!r}, and the stored position "
+                "counts all of them as copied"
             )
+            pitfalls.warn("query-skips-equal-rows", self._subject, message, count=0)
         is_same_row = count == len(self._seen) == 1 and (self._is_unique or self._is_statement)
         if not self._seen or is_same_row:
             return False
@@ -333,7 +337,3 @@ def _as_position(value: Any) -> Any:
             "a binary column cannot order the rows; use an integer, timestamp or text column"
         )
     return value if value is None or isinstance(value, (str, int, float)) else str(value)
-
-
-def _warn(message: str, *arguments: object) -> None:
-    Logger("streamlog.connectors").log(WARNING, message, *arguments)

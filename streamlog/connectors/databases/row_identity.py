@@ -17,6 +17,7 @@ import re
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.column_values import json_text
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, Fields, RowEntry
@@ -26,7 +27,6 @@ from streamlog.connectors.databases.tables import Target
 from streamlog.connectors.running.refusals import Refusal
 from streamlog.connectors.running.schema_headers import key_spellings, key_versions
 from streamlog.errors import ConnectorError
-from streamlog.runtime import WARNING, Logger
 from streamlog.values.keys import is_typed_string
 
 _LOOKUPS_MAX: Final = 900
@@ -48,7 +48,10 @@ class RowIdentity:
     def __init__(self, database: Database, key: str | None) -> None:
         self._database = database
         self._key = key
-        self._warned: set[tuple[str, str]] = set()
+        self._unkeyed: set[str] = set()
+        """The tables whose rows are known not to be identified by record keys."""
+        self._unfit: set[str] = set()
+        """The tables whose key columns could not hold some record key."""
 
     def changes(self, target: Target, entries: list[RowEntry], is_by_fields: bool) -> Identified:
         """Convert entries to changes.
@@ -59,8 +62,10 @@ class RowIdentity:
         self._check_keys(target, entries)
         for name in target.computed - target.computed_keys:
             if any(target.by_column(entry.fields or {}).get(name) is not None for entry in entries):
-                message = f"column {name!r} of table {target.table.fullname!r} is generated, so its field is ignored"
-                self._warn(target, f"generated {name}", message)
+                subject = f"column {name!r} of table {target.table.fullname!r}"
+                pitfalls.warn(
+                    "generated-column-ignored", subject, "it is generated, so its field is ignored", count=0
+                )
         self._adopt_stored_keys(target, entries)
         rows: list[tuple[RowEntry, Fields, bool]] = []
         doubts: list[tuple[RowEntry, Fields, Fields]] = []
@@ -82,7 +87,7 @@ class RowIdentity:
                 errors[id(entry)] = ValueError(f"{problem}, which identifies {target.rows_name}")
             else:
                 is_by_fields = True
-                self._warn_of_fields(target, "keys", problem, "all tombstones")
+                self._on_contradiction(target, problem)
         changes = []
         keys = target.equality.keys_of([row for _, row, _ in rows])
         self._adopt_stored_rows(target, [(entry, row) for entry, row, _ in rows], keys)
@@ -99,21 +104,17 @@ class RowIdentity:
         refused = [(entry.record, errors[id(entry)]) for entry in entries if id(entry) in errors]
         return Identified(changes, refused, is_by_fields)
 
-    def without_outdated(self, found: Identified, moved: dict[int, bool]) -> list[Change]:
+    def without_outdated(self, identified: Identified, moved: dict[int, bool]) -> list[Change]:
         """Warn of the result of `MovedKeys.find`, and omit the changes that would overwrite a newer record."""
         changes = []
-        for change in found.changes:
+        for change in identified.changes:
             if change.key is not None and id(change.record) in moved:
-                self._warn(
-                    change.target,
-                    "moved",
+                message = (
                     f"a key of topic {change.record.topic!r} has records in several partitions, which have no "
-                    f"common order, so {change.target.rows_name} may be outdated or deleted ones may reappear. "
-                    "To correct a row, send its latest record again",
+                    "common order, so rows may be outdated or deleted ones may reappear"
                 )
-                is_by_key = (
-                    not found.is_by_fields and (change.target.table.fullname, "unfit") not in self._warned
-                )
+                _warn("key-in-several-partitions", change.target, message)
+                is_by_key = not identified.is_by_fields and change.target.table.fullname not in self._unfit
                 if is_by_key and moved[id(change.record)]:
                     continue
             changes.append(change)
@@ -136,7 +137,7 @@ class RowIdentity:
             matches = target.equality.matches(row)
             with suppress(ValueError), self._database.transaction() as connection:
                 if connection.scalar(sa.select(1).where(*matches).limit(1)):
-                    self._warn_of_fields(target, "keys", _difference(entry, key), "all tombstones")
+                    self._on_contradiction(target, _difference(entry, key))
                     return True
         return False
 
@@ -146,14 +147,11 @@ class RowIdentity:
             effect = (
                 f"its primary key ({', '.join(target.keys)}) is used" if target.keys else "rows are appended"
             )
-            message = (
-                f"key={self._key!r} is not a unique column of table {target.table.fullname!r}, so {effect}"
-            )
-            self._warn(target, "option", message)
+            _warn("key-option-not-unique", target, f"key={self._key!r} is not a unique column, so {effect}")
 
-    def has_warned(self, target: Target) -> bool:
-        """Return whether the user knows that record keys do not identify the table's rows."""
-        return (target.table.fullname, "keys") in self._warned
+    def is_unkeyed(self, target: Target) -> bool:
+        """Return whether earlier records have shown that record keys do not identify the table's rows."""
+        return target.table.fullname in self._unkeyed
 
     def _is_record_key(self, target: Target) -> bool:
         """Return whether the sink created the key column to hold the record key."""
@@ -168,9 +166,10 @@ class RowIdentity:
         key: Fields = {}
         with suppress(ValueError):
             key = target.converted(key_fields(target, entry))
-        if len(key) < len(target.keys):
+        if len(key) < len(target.keys) and target.table.fullname not in self._unfit:
+            self._unfit.add(target.table.fullname)
             problem = f"the key {json_text(entry.key):.100} does not fit the key columns"
-            self._warn_of_fields(target, "unfit", problem, "tombstones with such keys")
+            _warn_of_fields("key-does-not-fit", target, problem, "tombstones with such keys")
         return {name: value for name, value in key.items() if value is not None and value != row[name]}
 
     def _check_keys(self, target: Target, entries: list[RowEntry]) -> None:
@@ -179,12 +178,12 @@ class RowIdentity:
         if not keys and any(entry.key not in (None, {}) for entry in entries):
             unique = [name for index in target.unique_indexes for name in index if name and len(index) == 1]
             remedy = f"Set key={unique[0]!r}" if unique else "Add a primary key"
-            self._warn(
-                target,
-                "keys",
-                f"table {table!r} has no primary key, so records with the same key become separate rows and "
-                f"tombstones delete nothing. {remedy} to keep one row for each key",
+            self._unkeyed.add(table)
+            message = (
+                "it has no primary key, so records with the same key become separate rows and "
+                "tombstones delete nothing"
             )
+            _warn("table-has-no-key", target, message, f"{remedy} to keep one row for each key")
         for entry in entries if keys and not target.has_named_key else ():
             if not isinstance(entry.key, dict) or entry.key.keys() == keys:
                 continue
@@ -196,12 +195,12 @@ class RowIdentity:
             added = extra if target.is_inferred else [n for n in extra if versions and n in versions.added]
             message = (
                 f"the key {json_text(key):.100} has the field {(added or extra)[0]!r}, which is not in the "
-                f"primary key of table {table!r}, so different keys would share a row. Add it to "
-                f"the primary key, or set key={','.join(target.keys)!r} to ignore it"
+                f"primary key of table {table!r}, so different keys would share a row"
             )
+            remedy = f"Add it to the primary key, or set key={','.join(target.keys)!r} to ignore it"
             if added and self._key is None:
-                raise ConnectorError(message)
-            self._warn(target, "extra field", message)
+                raise ConnectorError(f"{message}. {remedy}")
+            _warn("key-has-extra-field", target, message, remedy)
 
     def _adopt_stored_keys(self, target: Target, entries: list[RowEntry]) -> None:
         """Give entries the spelling of their key that the text key columns already have, if any."""
@@ -265,18 +264,20 @@ class RowIdentity:
                     chosen[key] = dict(zip(target.spellings, values, strict=True))
                 row.update(chosen.get(key, {}))
 
-    def _warn_of_fields(self, target: Target, kind: str, problem: str, rejected: str) -> None:
-        self._warn(
-            target,
-            kind,
-            f"{problem}. The fields identify {target.rows_name} by {', '.join(target.keys)}, so {rejected} "
-            "are rejected. To delete rows, set key= to a unique column that holds the record key",
-        )
+    def _on_contradiction(self, target: Target, problem: str) -> None:
+        if not self.is_unkeyed(target):
+            self._unkeyed.add(target.table.fullname)
+            _warn_of_fields("key-differs-from-fields", target, problem, "all tombstones")
 
-    def _warn(self, target: Target, kind: str, message: str) -> None:
-        if (target.table.fullname, kind) not in self._warned:
-            self._warned.add((target.table.fullname, kind))
-            Logger("streamlog.connectors").log(WARNING, "%s", message)
+
+def _warn_of_fields(name: str, target: Target, problem: str, rejected: str) -> None:
+    effect = f"The fields identify rows by {', '.join(target.keys)}, so {rejected} are rejected"
+    _warn(name, target, f"{problem}. {effect}")
+
+
+def _warn(name: str, target: Target, message: str, remedy: str | None = None) -> None:
+    """Warn without a count, because the records of a batch may be converted several times."""
+    pitfalls.warn(name, f"table {target.table.fullname!r}", message, count=0, remedy=remedy)
 
 
 def key_fields(target: Target, entry: RowEntry) -> Fields:

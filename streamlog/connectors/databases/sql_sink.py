@@ -30,15 +30,10 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.entries import (
-    ReplacementWarner,
-    RowEntry,
-    entry_of,
-    is_captured,
-    table_of,
-)
+from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
@@ -52,16 +47,10 @@ from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.record import Record
-from streamlog.runtime import WARNING, Logger
 
 OFFSETS: Final = "streamlog_offsets"
 _KEYS_CHECKED: Final = "streamlog_keys_checked"
 """The marker of an offsets table whose connectors have always compared record keys with fields."""
-
-_GRANT: Final = (
-    "To copy captured changes without checking foreign keys again, run "
-    "GRANT SET ON PARAMETER session_replication_role TO the sink's user"
-)
 
 
 def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evolve: bool = False) -> SqlSink:
@@ -104,8 +93,6 @@ class SqlSink(Sink):
         self._names: dict[str, TableName] = {}
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
-        self._has_warned = False
-        self._warn_of_encoding = ReplacementWarner()
         self._has_checked_keys = False
         self._offsets = offsets = sa.table(
             OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger)
@@ -153,12 +140,11 @@ class SqlSink(Sink):
                 if self._identity.has_contradicting_row(target, entries):
                     markers[marker] = 0
         if not is_complete:
-            Logger("streamlog.connectors").log(
-                WARNING,
-                "connector %s cannot check the keys of records that an earlier release wrote and the topic no "
-                "longer has. If they differed from the key columns, a tombstone may delete the wrong row",
-                connector,
+            message = (
+                "the sink cannot check the keys of records that an earlier release wrote and the topic no longer "
+                "has. If they differed from the key columns, a tombstone may delete the wrong row"
             )
+            pitfalls.warn("written-keys-unchecked", f"connector {connector!r}", message, count=0)
         self._apply([], markers)
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
@@ -229,7 +215,7 @@ class SqlSink(Sink):
     def _by_table(self, records: list[Record]) -> dict[str, list[RowEntry]]:
         by_table: dict[str, list[RowEntry]] = {}
         for record in records:
-            entry = entry_of(record, self._warn_of_encoding)
+            entry = entry_of(record)
             by_table.setdefault(self._table or entry.table or entry.record.topic, []).append(entry)
         return by_table
 
@@ -322,7 +308,7 @@ class SqlSink(Sink):
         target = self._existing(names.pop(), records[0]) if len(names) == 1 else None
         if target is None or target.decoder is None:
             return False
-        ignores_keys = self._identity.has_warned(target) and (
+        ignores_keys = self._identity.is_unkeyed(target) and (
             not target.keys or _marker(target) in self._positions
         )
         rows, columns = target.decoder.rows(records, ignores_keys), target.decoder.names
@@ -364,6 +350,8 @@ class SqlSink(Sink):
             msgspec.structs.replace(change, operation=DELETE) if change.operation == MOVE else change
             for change in changes
         ]
+        subject = f"topic {changes[0].record.topic!r}"
+        problem = "captured changes violate a constraint in the order in which they arrive"
         try:
             self._apply(plain, positions, is_checked=False)
         except ValueError:
@@ -371,16 +359,12 @@ class SqlSink(Sink):
         except ConnectorError as error:
             if "session_replication_role" not in str(error):
                 raise
-            self._warn_once(
-                f"captured changes violate a constraint in the order in which they arrive. {_GRANT}"
-            )
+            pitfalls.warn("foreign-keys-need-grant", subject, problem, count=0)
             return False
         finally:
             self._database.restore_foreign_keys()
-        self._warn_once(
-            "captured changes violate a constraint in the order in which they arrive, "
-            "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)",
-        )
+        effect = "so they were applied without foreign key checks (and, on PostgreSQL, without triggers)"
+        pitfalls.warn("foreign-keys-unchecked", subject, f"{problem}, {effect}", count=len(changes))
         return True
 
     def _apply_or_reject(self, changes: list[Change], positions: Mapping[str, int]) -> None:
@@ -423,11 +407,6 @@ class SqlSink(Sink):
             if not moved or connection.execute(self._advance, moved).rowcount == len(moved):
                 return
         raise ConnectionError("another worker has written these records")
-
-    def _warn_once(self, message: str) -> None:
-        if not self._has_warned:
-            self._has_warned = True
-            Logger("streamlog.connectors").log(WARNING, "%s", message)
 
 
 def _marker(target: Target) -> str:

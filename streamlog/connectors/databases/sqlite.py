@@ -13,6 +13,7 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
+from streamlog import pitfalls
 from streamlog.connectors.databases import column_values
 from streamlog.connectors.databases.column_values import Converter
 from streamlog.connectors.databases.databases import (
@@ -25,7 +26,6 @@ from streamlog.connectors.databases.databases import (
 )
 from streamlog.connectors.databases.sql_types import AnyValue, is_number_type, sa
 from streamlog.errors import ConfigError, ConnectorError
-from streamlog.runtime import WARNING, Logger
 
 _TRANSIENT: Final = re.compile("locked|busy|disk")
 """Other operational errors, such as a missing table or directory, are permanent."""
@@ -70,10 +70,8 @@ class Sqlite(Database):
         if self.engine.url.database == "":
             raise ConfigError(f"{url!r} names no file; allowed: sqlite:///FILE", option="url", value=url)
         if self.engine.url.database in (None, ":memory:", "file::memory:"):
-            message = (
-                "%s is an in-memory database, so its rows are lost when the sink stops; use sqlite:///FILE"
-            )
-            Logger("streamlog.connectors").log(WARNING, message, url)
+            message = "this is an in-memory database, so its rows are lost when the sink stops"
+            pitfalls.warn("sink-in-memory", url, message, count=0)
 
     def _error_class(self, error: Exception, state: str, default: type[Exception]) -> type[Exception]:
         if str(error).startswith("UNIQUE constraint failed"):

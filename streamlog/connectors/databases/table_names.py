@@ -10,9 +10,9 @@ import re
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.sql_types import sa
-from streamlog.runtime import WARNING, Logger
 
 _PART: Final = r'"(?:[^"]|"")+"|`(?:[^`]|``)+`'
 _NAME: Final = re.compile(rf'(?:({_PART}|[^."`]+)\.)?({_PART}|[^"`]+)')
@@ -57,10 +57,10 @@ def resolve(database: Database, connection: Any, name: str, source: NameSource) 
     exists = has_schema and inspector.has_table(parts.name, parts.schema)
     if inspector.has_table(name):
         if exists:
-            _warn("using the table with the literal name %r; drop it to use the one in the schema", name)
+            _warn(name, "although the schema has such a table too")
         return whole
     if not has_schema and source is NameSource.OPTION and database.has_schemas:
-        _warn("there is no schema %r, so %r is used as a literal table name", parts.schema, name)
+        _warn(name, f"because there is no schema {parts.schema!r}")
     return parts if exists or (has_schema and source is not NameSource.TOPIC) else whole
 
 
@@ -68,5 +68,7 @@ def _unquoted(part: str) -> str:
     return part[1:-1].replace(part[0] * 2, part[0]) if part[0] in '"`' else part
 
 
-def _warn(message: str, *arguments: object) -> None:
-    Logger("streamlog.connectors").log(WARNING, message, *arguments)
+def _warn(name: str, reason: str) -> None:
+    pitfalls.warn(
+        "literal-table-name", f"table {name!r}", f"using the literal name {name!r}, {reason}", count=0
+    )

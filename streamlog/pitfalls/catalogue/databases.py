@@ -4,4 +4,158 @@ from __future__ import annotations
 
 from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
-PITFALLS: tuple[Pitfall, ...] = ()
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "sink-in-memory",
+        "A database sink has the URL of an in-memory SQLite database.",
+        "Use `sqlite:///FILE`.",
+    ),
+    Pitfall(
+        "invalid-utf8-replaced",
+        "A database or Parquet sink stores bytes that are not UTF-8 as U+FFFD.",
+        "To keep them, convert the records with `transform=`.",
+    ),
+    Pitfall(
+        "column-became-text",
+        "A sink has changed a column to text because no other type holds all its values, which changes how they "
+        "compare.",
+        "Give the field one type, for example with `transform=`.",
+    ),
+    Pitfall(
+        "literal-table-name",
+        "A name with a dot refers to a table with that whole name, rather than to a table in a schema.",
+        "To use the schema, make sure that it exists, and drop the table with the literal name.",
+    ),
+    Pitfall(
+        "table-has-no-key",
+        "Records with the same key become separate rows, and tombstones delete nothing.",
+        "Add a primary key, or set `key=` to a unique column.",
+    ),
+    Pitfall(
+        "key-option-not-unique",
+        "The sink's `key=` does not name a unique column, so it is ignored.",
+        "Add a unique index on the column, or remove `key=`.",
+    ),
+    Pitfall(
+        "key-differs-from-fields",
+        "Record keys differ from the fields of the key columns, so the fields identify rows and all tombstones are "
+        "rejected.",
+        "To delete rows, set `key=` to a unique column that holds the record key.",
+    ),
+    Pitfall(
+        "key-does-not-fit",
+        "The key columns cannot hold a record key, so tombstones with such keys are rejected.",
+        "To delete rows, set `key=` to a unique column that holds the record key.",
+    ),
+    Pitfall(
+        "key-has-extra-field",
+        "A record key has a field that is not in the primary key, so different keys share a row.",
+        "Add the field to the primary key, or name the key columns with `key=`.",
+    ),
+    Pitfall(
+        "key-in-several-partitions",
+        "A key has records in several partitions, so its row may be outdated or may reappear after it was deleted.",
+        "To correct a row, send its latest record again.",
+    ),
+    Pitfall(
+        "written-keys-unchecked",
+        "A sink cannot check the keys of records that an earlier release wrote, because the topic no longer has them.",
+        "If record keys have differed from the key columns, send no tombstones.",
+    ),
+    Pitfall(
+        "generated-column-ignored",
+        "A record has a field for a generated column, which the sink cannot set.",
+        "Remove the field with `transform=`, or make it an ordinary column.",
+    ),
+    Pitfall(
+        "foreign-keys-unchecked",
+        "Captured changes violate a constraint in the order in which they arrive, so the sink applies them without "
+        "checks.",
+        "Make sure that the source has the same constraints, since only it has checked them.",
+    ),
+    Pitfall(
+        "foreign-keys-need-grant",
+        "Captured changes violate a constraint in the order in which they arrive, and the sink may not skip the checks.",
+        "To copy them without checking foreign keys again, run `GRANT SET ON PARAMETER session_replication_role TO`"
+        " the sink's user.",
+    ),
+    Pitfall(
+        "query-skips-null",
+        "A query source does not copy rows whose incrementing column is NULL.",
+        "Give those rows a value, or set `column=` to a column that always has one.",
+    ),
+    Pitfall(
+        "query-skips-equal-rows",
+        "A query source's position does not record which rows with its value were copied, so it skips all of them.",
+        "Use a column with unique values, and copy any missing rows separately.",
+    ),
+    Pitfall(
+        "query-keeps-utc-offset",
+        "The rows of a MySQL query depend on the time zone, so the source keeps the UTC offset of its position.",
+        "Select times in UTC, or reset the position with `alter_offsets`.",
+    ),
+    Pitfall(
+        "cdc-no-replica-identity",
+        "A captured table has no primary key or no usable replica identity, so its updates and deletes are not copied.",
+        "Give the table a primary key and a replica identity, and take a new snapshot.",
+    ),
+    Pitfall(
+        "cdc-blocks-updates",
+        "A publication includes updates of a table without a replica identity, so PostgreSQL rejects them for all "
+        "clients.",
+        "Give the table a replica identity, or remove it from the publication.",
+    ),
+    Pitfall(
+        "cdc-unpublished-operations",
+        "A publication omits some operations, so the copy misses those changes.",
+        "Alter the publication, and take a new snapshot.",
+    ),
+    Pitfall(
+        "cdc-publication-changed",
+        "A table was added to the publication again, or its row filter or column list changed. Earlier rows are not"
+        " updated.",
+        "Take a new snapshot.",
+    ),
+    Pitfall(
+        "cdc-generated-columns",
+        "Records omit generated columns. PostgreSQL 18 includes stored ones if the publication has them, as a new "
+        "connector's does.",
+        "Define them in the copy.",
+    ),
+    Pitfall(
+        "cdc-inherited-tables",
+        "The rows of tables that inherit from a captured table are not copied.",
+        "List these tables too.",
+    ),
+    Pitfall(
+        "cdc-partitioned-table",
+        "PostgreSQL does not report rows that are added or removed by attaching, detaching, dropping or truncating "
+        "a partition.",
+        "After such a change, take a new snapshot.",
+    ),
+    Pitfall(
+        "cdc-unlogged-partitions",
+        "Changes to unlogged and foreign partitions are not copied.",
+        "Make them ordinary logged tables, and take a new snapshot.",
+    ),
+    Pitfall(
+        "cdc-partition-identity",
+        "New partitions do not inherit a table's replica identity.",
+        "Set one on each, or PostgreSQL may reject their updates and deletes.",
+    ),
+    Pitfall(
+        "cdc-row-security",
+        "Row-level security may hide rows, or their large values, from the connector.",
+        "Give the connector's role `BYPASSRLS`.",
+    ),
+    Pitfall(
+        "cdc-synchronous-standby",
+        "The connector counts as a synchronous standby, so the application's commits may wait for it.",
+        "List the standbys by name instead of `*`.",
+    ),
+    Pitfall(
+        "cdc-changes-lost",
+        "A captured table was dropped, renamed, replaced or unpublished while the connector was running.",
+        "Take a new snapshot.",
+    ),
+)

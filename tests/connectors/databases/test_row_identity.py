@@ -59,7 +59,12 @@ def test_key_completes_fields_but_does_not_override_them(cluster, url: str) -> N
 @pytest.mark.parametrize(
     ("columns", "key", "record_key", "warning"),
     [
-        ("id INT UNIQUE, n INT", None, b"1", "tombstones delete nothing. Set key='id'"),
+        (
+            "id INT UNIQUE, n INT",
+            None,
+            b"1",
+            "tombstones delete nothing. Set key='id' to keep one row for each key [table-has-no-key]",
+        ),
         ("id INT PRIMARY KEY, n INT", "n", b"1", "key='n' is not a unique column"),
         ("id INT PRIMARY KEY, n INT", None, b"ann", "does not fit the key columns"),
         ("id INT PRIMARY KEY, n INT", None, b'{"id":1,"region":"eu"}', "different keys would share a row"),
@@ -308,7 +313,7 @@ def test_generated_key_column_selects_the_row(cluster, url: str, caplog) -> None
     send(cluster, "t", (b"2", {"a": 1, "b": 2, "g": 5}), (b"4", None), (b"6", {"a": 4}), (b"9", {"a": 5}))
     assert rejected(cluster, url, key="id") == [b"6", b"9"]
     assert run(url, "SELECT * FROM t ORDER BY id") == [(1, 2, 2, 2), (3, None, 6, 6)]
-    assert caplog.text.count("'g' of table 't' is generated") == 1
+    assert caplog.text.count("'g' of table 't': it is generated") == 1
 
 
 def test_field_matches_a_column_in_another_case_beyond_ascii(cluster, url: str) -> None:

@@ -313,4 +313,4 @@ def test_sqlite_url_without_a_file_is_reported(caplog):
         connectors.sql("sqlite:///")
     for url in ("sqlite://", "sqlite:///:memory:"):
         connectors.sql(url)
-        assert f"{url} is an in-memory database" in caplog.text
+        assert f"{url}: this is an in-memory database" in caplog.text and "[sink-in-memory]" in caplog.text

@@ -75,7 +75,7 @@ def test_parquet_column_has_its_type_while_null_and_becomes_text_with_a_warning(
     copy(cluster, connectors.parquet(tmp_path))
     assert (
         column(tmp_path, "at") == [None, "true"]
-        and "'at' of the Parquet files has become text" in caplog.text
+        and "'at' of the Parquet files: it has become text" in caplog.text
     )
 
 

@@ -125,7 +125,7 @@ def test_table_that_left_the_publication_for_a_while_is_reported(cluster, tables
         "ALTER PUBLICATION p DROP TABLE t", "INSERT INTO t VALUES (1)", "ALTER PUBLICATION p ADD TABLE t"
     )
     copy(cluster, tables.url, "t", publication="p")
-    assert "table t was added to the publication 'p' again" in caplog.text
+    assert "table t: it was added to the publication 'p' again" in caplog.text
 
 
 def test_publication_must_report_partitions_under_their_root(cluster, tables: Tables) -> None:
@@ -200,4 +200,4 @@ def test_partition_limits_are_logged_once_and_shown_in_the_details(tables: Table
     first, second = source.details()["warnings"]
     assert "attaching, detaching, dropping or truncating a partition" in first
     assert "unlogged or foreign partitions scratch" in second
-    assert [record.args[1] for record in caplog.records] == [first, second]
+    assert caplog.messages == [f"connector 'streamlog', {text}" for text in (first, second)]
