@@ -72,7 +72,7 @@ class Database:
     """The statement that turns off the foreign key checks of a transaction."""
     has_schemas = True
     is_case_sensitive = False
-    folds_ascii_only = False
+    lowercases_ascii_only = False
     alters_types = True
     """Whether a column's type can change. If not, any column can store a value of a wider type."""
     alters_key_types = False
@@ -185,7 +185,7 @@ class Database:
 
     def lowercase(self, name: str) -> str:
         """Return a name in lower case, as the database does when it ignores case."""
-        return name.encode().lower().decode() if self.folds_ascii_only else name.lower()
+        return name.encode().lower().decode() if self.lowercases_ascii_only else name.lower()
 
     def quoted(self, name: str) -> str:
         """Quote an identifier for a raw statement, undoing SQLAlchemy's doubling of `%`."""

@@ -216,8 +216,8 @@ def _partition_limitations(table: Table, subject: str) -> Iterator[Limitation]:
 def _restricted(connection: Any, table: Table) -> str | None:
     """Return the name of the table, or of a partition, if row-level security may hide some of its rows."""
     oids = [table.root.oid, *(part.oid for part in table.parts)]
-    found = connection.execute(_MAY_HIDE_ROWS, [oids]).fetchone()
-    return None if found is None else str(found[0])
+    row = connection.execute(_MAY_HIDE_ROWS, [oids]).fetchone()
+    return None if row is None else str(row[0])
 
 
 def _standby_message(names: str) -> str:

@@ -149,8 +149,8 @@ class PostgresSource:
         now_ms = self._runtime.clock.monotonic_ms()
         if now_ms - self._details_ms >= DETAILS_MS or self._details.get("slot") != self._slot:
             with self._database.errors(), self._connected(connect_timeout=2) as connection:
-                found = connection.execute(_SLOT, [self._slot]).fetchone()
-            self._details = {"slot": self._slot, "kept_bytes": found[2] if found else None}
+                slot = connection.execute(_SLOT, [self._slot]).fetchone()
+            self._details = {"slot": self._slot, "kept_bytes": slot[2] if slot else None}
             self._details_ms = now_ms
         return {**self._details, "warnings": [*self._warnings]} if self._warnings else self._details
 
@@ -270,28 +270,28 @@ class PostgresSource:
 
     def _identifiers(self, tables: list[Table]) -> Position:
         """Return the position fields that reveal whether a table was replaced or published differently."""
-        found: Position = {
+        identifiers: Position = {
             "tables": [table.name for table in tables],
             "oids": [table.root.oid for table in tables],
         }
         if self._publication is not None:
-            found["memberships"] = [table.membership and table.membership.oid for table in tables]
-        return found
+            identifiers["memberships"] = [table.membership and table.membership.oid for table in tables]
+        return identifiers
 
     def _slot_problem(self, connection: Any, position: Position) -> str | None:
         """Return the reason why the slot cannot supply the log after `position`, if there is one."""
         [(system,)] = connection.execute(_SYSTEM).fetchall()
-        found = connection.execute(_SLOT, [self._slot]).fetchone()
+        slot = connection.execute(_SLOT, [self._slot]).fetchone()
         if system != position["database"]:
             return "the stored position belongs to a different PostgreSQL server"
-        if found is None:
+        if slot is None:
             return f"the replication slot {self._slot!r} does not exist"
-        if found[1]:
+        if slot[1]:
             return f"the replication slot {self._slot!r} has lost its log (max_slot_wal_keep_size)"
-        if parse_lsn(found[0]) > parse_lsn(position["lsn"]):
+        if parse_lsn(slot[0]) > parse_lsn(position["lsn"]):
             return (
                 f"the replication slot {self._slot!r} was recreated or read by another client: it starts at "
-                f"{found[0]}, but the stored position is {position['lsn']}"
+                f"{slot[0]}, but the stored position is {position['lsn']}"
             )
         return None
 

@@ -210,7 +210,9 @@ class RowIdentity:
 
     def _adopt_stored_values(self, target: Target, name: str, entries: list[RowEntry]) -> None:
         column = target.table.columns[name]
-        choices = [(entry, found) for entry in entries if (found := _stored_spellings(target, name, entry))]
+        choices = [
+            (entry, options) for entry in entries if (options := _stored_spellings(target, name, entry))
+        ]
         wanted = list({spelling for _, spellings in choices for spelling in spellings})
         if not wanted:
             return
@@ -256,10 +258,10 @@ class RowIdentity:
                         choices[name] = spellings(row[name]) + [given[name]] * isinstance(
                             given.get(name), str
                         )
-                    found = connection.execute(
+                    result = connection.execute(
                         query, {f"k{at}": some for at, some in enumerate(choices.values())}
                     )
-                    own, stored = tuple(map(row.get, target.spellings)), list(map(tuple, found))
+                    own, stored = tuple(map(row.get, target.spellings)), list(map(tuple, result))
                     values = stored[0] if stored and own not in stored else own
                     chosen[key] = dict(zip(target.spellings, values, strict=True))
                 row.update(chosen.get(key, {}))
@@ -339,8 +341,8 @@ def _stored_spellings(target: Target, name: str, entry: RowEntry) -> list[str]:
     if name in key:
         if key[name] is None or not record.headers:
             return []
-        found = [version[name] for version in (key, *entry.all_keys()[::-1]) if name in version]
-        parts = [part if isinstance(part, str) else json_text(part) for part in found]
+        values = [version[name] for version in (key, *entry.all_keys()[::-1]) if name in version]
+        parts = [part if isinstance(part, str) else json_text(part) for part in values]
         return parts if len(set(parts)) > 1 else []
     versions = entry.all_keys()[::-1]
     is_whole = is_only and not any(name in version for version in versions)

@@ -58,7 +58,7 @@ class Sqlite(Database):
         'WHERE i."unique" AND NOT i.partial AND c."key"'
     )
     has_schemas = False
-    folds_ascii_only = True
+    lowercases_ascii_only = True
     alters_types = False
     can_list_keys = False
 

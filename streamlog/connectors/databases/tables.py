@@ -43,7 +43,7 @@ class _ColumnNames:
         self._by_case: dict[str, str | None] = {}
         for name in () if database.is_case_sensitive and is_inferred else self._names:
             self._by_case[self._lowercase(name)] = None if self._lowercase(name) in self._by_case else name
-        self._by_lower = {name.lower(): name for name in self._names if database.folds_ascii_only}
+        self._by_lower = {name.lower(): name for name in self._names if database.lowercases_ascii_only}
 
     def by_column(self, fields: Any) -> Fields:
         """Return fields under the names of their columns, which may be in another case."""
