@@ -10,17 +10,31 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol
 
 import msgspec
+from typing_extensions import TypeVar
+
+if TYPE_CHECKING:
+    from datetime import datetime
 
 NO_OFFSET = -1
 NO_TIMESTAMP = -1
 NO_LEADER_EPOCH = -1
 
 Headers = tuple[tuple[str, bytes | None], ...]
+HeadersLike = Mapping[str, str | bytes | None] | Iterable[tuple[str, str | bytes | None]]
+"""The headers of a record that is being sent. String values are encoded as UTF-8."""
+
+# The types of the keys and values that are read, and of those that are sent.
+K_co = TypeVar("K_co", covariant=True, default=Any)
+V_co = TypeVar("V_co", covariant=True, default=Any)
+K_contra = TypeVar("K_contra", contravariant=True, default=Any)
+V_contra = TypeVar("V_contra", contravariant=True, default=Any)
 
 _REPR_BYTES_MAX = 24
+_NONE: Any = None
 
 
 class TopicPartition(NamedTuple):
@@ -38,10 +52,13 @@ class TopicPartition(NamedTuple):
         return f"{self.topic}-{self.partition}"
 
 
-class Record(msgspec.Struct, frozen=True):
+class Record(msgspec.Struct, Generic[K_co, V_co], frozen=True):
     """An immutable record, also known as a message or event.
 
     Records returned by a consumer have all fields set. For sending, `Record(value=b"x")` is sufficient.
+
+    `Record[str, Order]` declares the types of the key and the value, which default to `Any`. Either can still be
+    `None`, although type checkers do not require a test for that.
 
     Attributes:
         topic: The topic name.
@@ -57,9 +74,22 @@ class Record(msgspec.Struct, frozen=True):
     partition: int = -1
     offset: int = NO_OFFSET
     timestamp: int = NO_TIMESTAMP
-    key: Any = None
-    value: Any = None
+    key: K_co = _NONE
+    value: V_co = _NONE
     headers: Headers = ()
+
+    if TYPE_CHECKING:  # a producer converts the fields of a record that it sends
+
+        def __init__(
+            self,
+            topic: str = "",
+            partition: int = -1,
+            offset: int = NO_OFFSET,
+            timestamp: int | datetime = NO_TIMESTAMP,
+            key: K_co | None = None,
+            value: V_co | None = None,
+            headers: HeadersLike = (),
+        ) -> None: ...
 
     def __repr__(self) -> str:
         parts = [
@@ -72,6 +102,15 @@ class Record(msgspec.Struct, frozen=True):
         if self.headers:
             parts.append(f"headers={len(self.headers)}")
         return f"<Record {' '.join(parts)}>"
+
+
+class RecordLike(Protocol[K_co, V_co]):
+    """Any object with a key and a value, such as a `Record`."""
+
+    @property
+    def key(self) -> K_co | None: ...
+    @property
+    def value(self) -> V_co | None: ...
 
 
 class RecordMetadata(msgspec.Struct, frozen=True, gc=False):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 from re import Pattern
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from streamlog.aio.consumer_calls import ConsumerCalls, Handler
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
@@ -14,15 +14,18 @@ from streamlog.client.consuming.consumer import Consumer as BlockingConsumer
 from streamlog.client.consuming.offsets import Partitions, checked_partitions
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
-from streamlog.record import OffsetAndTimestamp, Record, TopicPartition
+from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from typing_extensions import Self
 
     from streamlog.columns import Columns
+    from streamlog.config.durations import Seconds
 
 
-class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
+class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames, Generic[K_co, V_co]):
     """The asyncio version of `streamlog.Consumer`.
 
     Create a group member with `group.consumer(...)`, or create a standalone consumer with
@@ -68,8 +71,8 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
     # -- reading ---------------------------------------------------------------------------------------------
 
     async def poll(
-        self, timeout: float = 1.0, max_records: int | None = None, **others: NoReturn
-    ) -> list[Record]:
+        self, timeout: Seconds = 1.0, max_records: int | None = None, **others: NoReturn
+    ) -> list[Record[K_co, V_co]]:
         """Return the next records, waiting up to `timeout` if none are available.
 
         Cancelling the call loses no records; the next poll returns them. The call also raises the errors of
@@ -94,7 +97,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
 
     async def poll_columns(
         self,
-        timeout: float = 1.0,
+        timeout: Seconds = 1.0,
         max_records: int | None = None,
         fields: Iterable[str] = ("key", "value", "timestamp"),
         **others: NoReturn,
@@ -126,7 +129,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
     def __aiter__(self) -> Self:
         return self
 
-    async def __anext__(self) -> Record:
+    async def __anext__(self) -> Record[K_co, V_co]:
         """Return the next record, waiting if necessary.
 
         With `stop_at_end=True`, iteration stops at the end offset that each partition had when it was first
@@ -254,16 +257,18 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
         """
         await self._calls.run(lambda consumer: consumer.seek_to_end(partitions))
 
-    async def seek_to_timestamp(self, partition: TopicPartition | tuple[str, int], ms: int) -> None:
+    async def seek_to_timestamp(
+        self, partition: TopicPartition | tuple[str, int], ms: int | datetime
+    ) -> None:
         """Seek to the first record whose timestamp is at least `ms`, or to the end if there is none.
 
         Args:
             partition: An assigned partition.
-            ms: The timestamp, in milliseconds since the epoch.
+            ms: The timestamp, as an aware `datetime` or milliseconds since the epoch.
 
         Raises:
             IllegalStateError: The partition is not assigned to this consumer.
-            ConfigError: The timestamp is not a non-negative integer.
+            ConfigError: The timestamp is negative, is a naive `datetime` or has another type.
         """
         await self._calls.run(lambda consumer: consumer.seek_to_timestamp(partition, ms))
 
@@ -338,12 +343,12 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
         return await self._calls.run(lambda consumer: consumer.end_offsets(partitions))
 
     async def offsets_for_times(
-        self, times: Mapping[TopicPartition, int]
+        self, times: Mapping[TopicPartition, int | datetime]
     ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
         """Look up the first record at or after a timestamp in each partition.
 
         Args:
-            times: A timestamp for each partition, in milliseconds since the epoch. The partitions need not be
+            times: A timestamp for each partition, as for `seek_to_timestamp`. The partitions need not be
                 assigned to this consumer.
 
         Returns:
@@ -417,7 +422,7 @@ class Consumer(NeedsAsyncWith, NeedsAsyncFor, SuggestsNames):
     async def commit(
         self,
         offsets: Mapping[TopicPartition, Any] | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         **others: NoReturn,
     ) -> None:
         """Commit offsets for the consumer group and wait until they are stored.

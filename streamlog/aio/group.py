@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
@@ -25,7 +25,7 @@ from streamlog.config import ConsumerConfig
 from streamlog.errors import (
     IllegalStateError,
 )
-from streamlog.record import Record, TopicPartition
+from streamlog.record import K_co, Record, TopicPartition, V_co
 from streamlog.runtime.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
@@ -42,7 +42,7 @@ Work = Callable[[MemberT], Awaitable[BaseException | None]]
 """A worker's loop, which returns the error that ends the run, if any."""
 
 
-class ConsumerGroup:
+class ConsumerGroup(Generic[K_co, V_co]):
     """The asyncio version of `streamlog.ConsumerGroup`, whose members share the partitions of its topics.
 
     Get one with `cluster.consumer_group(...)`.

@@ -18,7 +18,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Generic, NoReturn
 
 from streamlog.aio.deferred import (
     PORTION_BYTES_MAX,
@@ -41,21 +41,22 @@ from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.config import ProducerConfig
 from streamlog.errors import BufferExhaustedError, DeliveryError
 from streamlog.errors.wording import plural
-from streamlog.record import Headers, RecordMetadata
+from streamlog.record import HeadersLike, K_contra, RecordLike, RecordMetadata, V_contra
 from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from typing_extensions import Self
 
     from streamlog.aio.consumer import Consumer
     from streamlog.aio.transactions import Transaction
     from streamlog.client.producing.backend import LoopBackend
     from streamlog.client.transactions.backend import TransactionBackend
+    from streamlog.config.durations import Seconds
 
-HeaderPairs = Iterable[tuple[str, bytes | None]]
 
-
-class Producer(NeedsAsyncWith, SuggestsNames):
+class Producer(NeedsAsyncWith, SuggestsNames, Generic[K_contra, V_contra]):
     """The asyncio version of `streamlog.Producer`.
 
     Create one with `cluster.producer(...)`. The send methods are not coroutines: they queue records
@@ -145,11 +146,11 @@ class Producer(NeedsAsyncWith, SuggestsNames):
     def send(
         self,
         topic: str,
-        value: Any = None,
-        key: Any = None,
-        headers: HeaderPairs | Headers | None = None,
+        value: V_contra | None = None,
+        key: K_contra | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
         on_delivery: None = None,
     ) -> Awaitable[RecordMetadata]:
         """Queue a record for sending and return an awaitable for its result.
@@ -166,9 +167,9 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             topic: The name of the topic.
             value: The value, as bytes or any object that `value_serializer` accepts. None is a tombstone.
             key: The key, as bytes or any object that `key_serializer` accepts. None means no key.
-            headers: `(name, value)` pairs, where each name is a `str` and each value is bytes or None.
+            headers: A dict or `(name, value)` pairs. Each value is bytes, None, or a string to send as UTF-8.
             partition: The partition to write to. By default the partitioner chooses.
-            timestamp: The record's timestamp in milliseconds since the epoch. Defaults to the current time.
+            timestamp: An aware `datetime`, or milliseconds since the epoch. Defaults to the current time.
             on_delivery: Not supported; any value but None raises an error. Use
                 `send(...).add_done_callback(callback)` instead.
 
@@ -190,7 +191,11 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         self._defer(deferred)
         return deferred
 
-    def send_many(self, topic: str, items: Iterable[Any]) -> Awaitable[SentMany]:
+    def send_many(
+        self,
+        topic: str,
+        items: Iterable[tuple[K_contra | None, V_contra | None] | RecordLike[K_contra, V_contra]],
+    ) -> Awaitable[SentMany]:
         """Queue many records in one call, which is several times faster than calling `send()` for each.
 
         As with `send()`, the records are sent whether or not you await the result, and cancelling the await
@@ -227,8 +232,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         values: Sequence[bytes | None],
         keys: Sequence[bytes | None] | None = None,
         *,
-        timestamps: int | Sequence[int] | None = None,
-        headers: Sequence[Headers] | None = None,
+        timestamps: int | datetime | Sequence[int | datetime] | None = None,
+        headers: Sequence[HeadersLike] | None = None,
         partition: int | None = None,
     ) -> Awaitable[SentMany]:
         """Queue many records given as columns, which is much faster than `send_many()`.
@@ -240,9 +245,8 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             topic: The name of the topic.
             values: The value of each record, as bytes or None.
             keys: The key of each record, as bytes or None. By default no record has a key.
-            timestamps: Milliseconds since the epoch, as one value for all records or one per record. Defaults
-                to the current time.
-            headers: The headers of each record, as `(name, value)` pairs of a `str` and bytes or None.
+            timestamps: One timestamp for all records or one per record, as for `send()`.
+            headers: The headers of each record, as for `send()`.
             partition: The partition for all records. By default the partitioner chooses for each record.
 
         Returns:
@@ -340,7 +344,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             oldest = self._backend.oldest()
             await (asyncio.sleep(0) if oldest is None else settled(oldest))
 
-    async def flush(self, timeout: float | None = None, **others: NoReturn) -> None:
+    async def flush(self, timeout: Seconds | None = None, **others: NoReturn) -> None:
         """Send all buffered records and wait until each one is written or has failed.
 
         Args:
@@ -356,7 +360,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
         self._backend.check_open()
         await self._finish(self._blocking.flush, timeout)
 
-    async def close(self, timeout: float | None = None, **others: NoReturn) -> None:
+    async def close(self, timeout: Seconds | None = None, **others: NoReturn) -> None:
         """Abort any open transaction, flush buffered records and close the producer.
 
         The producer is closed even if one of the errors below is raised. Closing it again has no effect.
@@ -408,7 +412,7 @@ class Producer(NeedsAsyncWith, SuggestsNames):
             serializer is not None and not serializer.is_prepared(topic)
         )
 
-    async def _finish(self, finish: Callable[[float | None], None], timeout: float | None) -> None:
+    async def _finish(self, finish: Callable[[Seconds | None], None], timeout: Seconds | None) -> None:
         try:
             await self._wait_until_batched()
         finally:

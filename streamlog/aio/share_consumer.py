@@ -12,7 +12,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from streamlog.aio.consumer_calls import ATTEMPT_SECONDS_MAX, SerialCalls
 from streamlog.aio.missing_await import NeedsAsyncFor, NeedsAsyncWith
@@ -30,6 +30,7 @@ from streamlog.client.queues.share_consumer import (
 from streamlog.client.queues.share_consumer import ShareConsumer as BlockingConsumer
 from streamlog.client.timeouts import milliseconds
 from streamlog.errors import IllegalStateError, StreamlogError
+from streamlog.record import K_co, V_co
 from streamlog.runtime.clock import monotonic_seconds
 
 if TYPE_CHECKING:
@@ -37,12 +38,13 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from streamlog.config.durations import Seconds
     from streamlog.config.share_config import ShareConsumerConfig
 
 T = TypeVar("T")
 
 
-class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor):
+class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor, Generic[K_co, V_co]):
     """The asyncio version of `streamlog.ShareConsumer`, which describes the arguments and errors.
 
     Get one from `ShareGroup.consumer`. One task at a time may poll or iterate, and any task may acknowledge.
@@ -67,7 +69,7 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor):
     async def __aexit__(self, kind: object, exception: BaseException | None, traceback: object) -> None:
         await self._close(exit_exception=exception)
 
-    def __aiter__(self) -> AsyncIterator[Job]:
+    def __aiter__(self) -> AsyncIterator[Job[K_co, V_co]]:
         """Iterate over jobs. An exception, a cancellation or `break` releases the current job."""
         return _Jobs(self._calls)
 
@@ -85,7 +87,7 @@ class ShareConsumer(NeedsAsyncWith, NeedsAsyncFor):
         """Return whether `stop_at_end` is set, and the last poll found that the group has finished its jobs."""
         return self._calls.blocking is not None and self._calls.blocking.at_end
 
-    async def poll(self, timeout: float = 1.0, max_records: int | None = None) -> list[Job]:
+    async def poll(self, timeout: Seconds = 1.0, max_records: int | None = None) -> list[Job[K_co, V_co]]:
         """Lock and return the next jobs. In implicit mode, first accept those of the previous poll.
 
         If the call is cancelled, the jobs that it has locked return to the group without counting an attempt.

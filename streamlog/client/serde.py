@@ -35,9 +35,10 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, overload
 
 import msgspec
+from typing_extensions import TypeVar
 
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
@@ -53,7 +54,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.schemas import HasSchemas
     from streamlog.client.schema_registry import References
 
-T = TypeVar("T")
+T = TypeVar("T", default=Any)
 
 Serializer = Callable[[object], "bytes | None"]
 Deserializer = Callable[["bytes | None"], object]
@@ -184,6 +185,8 @@ def _decode_int64(data: bytes) -> int:
 def json(of_type: None = None) -> Serde[Any]: ...
 @overload
 def json(of_type: type[T]) -> Serde[T]: ...
+@overload
+def json(of_type: object) -> Serde[Any]: ...
 def json(of_type: Any = None) -> Serde[Any]:
     """Create a serde for UTF-8 JSON.
 
@@ -213,6 +216,8 @@ def json(of_type: Any = None) -> Serde[Any]:
 def msgpack(of_type: None = None) -> Serde[Any]: ...
 @overload
 def msgpack(of_type: type[T]) -> Serde[T]: ...
+@overload
+def msgpack(of_type: object) -> Serde[Any]: ...
 def msgpack(of_type: Any = None) -> Serde[Any]:
     """Create a serde for MessagePack.
 

@@ -8,25 +8,38 @@ from typing import Final
 
 from streamlog.errors import ConfigError
 
+Seconds = float | str | timedelta
+"""A duration whose numbers are seconds."""
+Duration = int | str | timedelta
+"""A duration whose numbers have the unit in the option's name, such as `retention_ms`."""
+
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
 _EXAMPLES: Final = "'500ms', '10s', '1m', '2h' or '7d'"
 _ALLOWED: Final = f"a string such as {_EXAMPLES}, or a timedelta"
 
 
-def duration_ms(given: object, option: str, given_ms: int | None = None, *, least_ms: int = 0) -> int:
+def parse_duration(given: object) -> int | None:
+    """Return the milliseconds of a `timedelta` or of a string with a unit. Return None for any other value.
+
+    Negative durations are among those, so that none can become the -1 that means "no limit".
+    """
+    if isinstance(given, timedelta):
+        return round(given.total_seconds() * 1000) if given.days >= 0 else None
+    if isinstance(given, str) and (parts := re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)\s*", given)):
+        return round(float(parts[1]) * _UNITS_MS[parts[2]])
+    return None
+
+
+def duration_ms(given: object, option: str, given_ms: Duration | None = None, *, least_ms: int = 0) -> int:
     """Return a duration in milliseconds, or raise ConfigError. `given_ms` is the value of `<option>_ms`."""
-    found: int | None = None
-    if given is None or given_ms is not None:
-        if given is None and isinstance(given_ms, int) and not isinstance(given_ms, bool):
-            found, given = given_ms, given_ms
-    elif isinstance(given, timedelta):
-        found = round(given.total_seconds() * 1000)
-    elif isinstance(given, str) and (parts := re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)\s*", given)):
-        found = round(float(parts[1]) * _UNITS_MS[parts[2]])
-    if found is None or found < least_ms:
-        hint = (
-            f"; for milliseconds, use {option}_ms={given}" if isinstance(given, int) and found is None else ""
-        )
+    ms: int | None = None
+    if given_ms is None:
+        ms = parse_duration(given)
+    elif given is None:
+        given = given_ms
+        ms = given if isinstance(given, int) and not isinstance(given, bool) else parse_duration(given)
+    if ms is None or ms < least_ms:
+        hint = f"; for milliseconds, use {option}_ms={given}" if isinstance(given, int) and ms is None else ""
         least = f", at least {least_ms} ms" if least_ms else ""
         raise ConfigError(
             f"invalid {option}={given!r}: expected {_ALLOWED}{least}{hint}",
@@ -34,7 +47,7 @@ def duration_ms(given: object, option: str, given_ms: int | None = None, *, leas
             value=repr(given),
             allowed=_ALLOWED + least,
         )
-    return found
+    return ms
 
 
 def format_duration(ms: int) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final, Generic, NoReturn
 
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.consuming.engine import ConsumerEngine
@@ -14,9 +14,11 @@ from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
 from streamlog.errors import ConfigError, IllegalStateError, StreamlogError
-from streamlog.record import OffsetAndTimestamp, Record, TopicPartition
+from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
     from typing_extensions import Self
 
     from streamlog.client.backend import Backend
@@ -25,12 +27,13 @@ if TYPE_CHECKING:
     from streamlog.client.lifeline import Lifeline
     from streamlog.columns import Columns
     from streamlog.config import ConsumerConfig
+    from streamlog.config.durations import Seconds
 
 COLUMNS_RECORDS_MAX: Final = 20_000
 """The default for `max_records` in `poll_columns`."""
 
 
-class Consumer(SuggestsNames):
+class Consumer(SuggestsNames, Generic[K_co, V_co]):
     """A client that reads records from topics.
 
     Create a group member with `group.consumer(...)`, or create a standalone consumer with
@@ -88,7 +91,9 @@ class Consumer(SuggestsNames):
 
     # -- reading ---------------------------------------------------------------------------------------------
 
-    def poll(self, timeout: float = 1.0, max_records: int | None = None, **others: NoReturn) -> list[Record]:
+    def poll(
+        self, timeout: Seconds = 1.0, max_records: int | None = None, **others: NoReturn
+    ) -> list[Record[K_co, V_co]]:
         """Return the next records, waiting up to `timeout` if none are available.
 
         The call returns as soon as there are any records. It also takes part in rebalances and performs
@@ -137,7 +142,7 @@ class Consumer(SuggestsNames):
 
     def poll_columns(
         self,
-        timeout: float = 1.0,
+        timeout: Seconds = 1.0,
         max_records: int | None = None,
         fields: Iterable[str] = ("key", "value", "timestamp"),
         **others: NoReturn,
@@ -176,7 +181,7 @@ class Consumer(SuggestsNames):
         engine.in_step = False
         return columns
 
-    def __iter__(self) -> Iterator[Record]:
+    def __iter__(self) -> Iterator[Record[K_co, V_co]]:
         """Iterate over records, blocking while none are available.
 
         Iteration continues indefinitely. With `stop_at_end=True`, it stops at the end offset that each
@@ -378,16 +383,16 @@ class Consumer(SuggestsNames):
             self._engine.seek(assigned, self._engine.offsets.end_offset(assigned.partition))
 
     @retried
-    def seek_to_timestamp(self, partition: TopicPartition | tuple[str, int], ms: int) -> None:
+    def seek_to_timestamp(self, partition: TopicPartition | tuple[str, int], ms: int | datetime) -> None:
         """Seek to the first record whose timestamp is at least `ms`, or to the end if there is none.
 
         Args:
             partition: An assigned partition.
-            ms: The timestamp, in milliseconds since the epoch.
+            ms: The timestamp, as an aware `datetime` or milliseconds since the epoch.
 
         Raises:
             IllegalStateError: The partition is not assigned to this consumer.
-            ConfigError: The timestamp is not a non-negative integer.
+            ConfigError: The timestamp is negative, is a naive `datetime` or has another type.
         """
         assigned, offsets = self._assigned(partition), self._engine.offsets
         found = offsets.for_timestamp(assigned.partition, ms)
@@ -458,12 +463,12 @@ class Consumer(SuggestsNames):
 
     @retried
     def offsets_for_times(
-        self, times: Mapping[TopicPartition, int]
+        self, times: Mapping[TopicPartition, int | datetime]
     ) -> dict[TopicPartition, OffsetAndTimestamp | None]:
         """Look up the first record at or after a timestamp in each partition.
 
         Args:
-            times: A timestamp for each partition, in milliseconds since the epoch. The partitions need not be
+            times: A timestamp for each partition, as for `seek_to_timestamp`. The partitions need not be
                 assigned to this consumer.
 
         Returns:
@@ -523,7 +528,7 @@ class Consumer(SuggestsNames):
     def commit(
         self,
         offsets: Mapping[TopicPartition, Any] | None = None,
-        timeout: float | None = None,
+        timeout: Seconds | None = None,
         **others: NoReturn,
     ) -> None:
         """Commit offsets for the consumer group and block until they are stored.

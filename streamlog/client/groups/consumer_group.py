@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from re import Pattern
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, Generic
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -21,7 +21,7 @@ from streamlog.core.group import consumer_protocol
 from streamlog.core.group import group_events as events
 from streamlog.errors import ConfigError, GroupIdNotFoundError, IllegalStateError, NonEmptyGroupError
 from streamlog.errors.wording import plural
-from streamlog.record import OffsetAndMetadata, Record, TopicPartition
+from streamlog.record import K_co, OffsetAndMetadata, Record, TopicPartition, V_co
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -94,7 +94,7 @@ class HandlerGroup:
             run.stop()
 
 
-class ConsumerGroup(HandlerGroup):
+class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
     """A named group of consumers that share the partitions of its topics.
 
     Get one from `Cluster.consumer_group`. Use it to create members, run a handler, monitor lag or reset

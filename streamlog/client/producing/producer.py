@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NoReturn
+from typing import TYPE_CHECKING, Any, Generic, NoReturn
 from zlib import crc32
 
 from streamlog._native import speedups
@@ -30,20 +30,25 @@ from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import DELIVERY_GRACE_MS, milliseconds
 from streamlog.config import ProducerConfig
 from streamlog.errors import IllegalStateError, StreamlogError
-from streamlog.record import Headers
+from streamlog.record import Headers, HeadersLike, K_contra, RecordLike, V_contra
 from streamlog.runtime import forks
 from streamlog.runtime.clock import SystemClock
 from streamlog.runtime.forks import is_current
 
 if TYPE_CHECKING:
+    from datetime import datetime
+
+    from typing_extensions import Self
+
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.lifeline import Lifeline
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.client.record_serdes import RecordSerializer
     from streamlog.client.transactions.transaction import Transaction
+    from streamlog.config.durations import Seconds
 
 
-class Producer(SuggestsNames):
+class Producer(SuggestsNames, Generic[K_contra, V_contra]):
     """A client that sends records to topics.
 
     Create a producer with `cluster.producer(...)`. It is thread-safe. Records are collected in one batch per
@@ -83,7 +88,7 @@ class Producer(SuggestsNames):
     def __repr__(self) -> str:
         return repr(self._backend)
 
-    def __enter__(self) -> Producer:
+    def __enter__(self) -> Self:
         forks.notice()
         self._backend.check_open()
         return self
@@ -101,11 +106,11 @@ class Producer(SuggestsNames):
     def send(
         self,
         topic: str,
-        value: Any = None,
-        key: Any = None,
-        headers: Iterable[tuple[str, bytes | None]] | None = None,
+        value: V_contra | None = None,
+        key: K_contra | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
         on_delivery: None = None,
     ) -> SendFuture:
         """Send a record asynchronously and return a future for its result.
@@ -121,9 +126,9 @@ class Producer(SuggestsNames):
             topic: The name of the topic.
             value: The value, as bytes or any object that `value_serializer` accepts. None is a tombstone.
             key: The key, as bytes or any object that `key_serializer` accepts. None means no key.
-            headers: `(name, value)` pairs, where each name is a `str` and each value is bytes or None.
+            headers: A dict or `(name, value)` pairs. Each value is bytes, None, or a string to send as UTF-8.
             partition: The partition to write to. By default the partitioner chooses.
-            timestamp: The record's timestamp in milliseconds since the epoch. Defaults to the current time.
+            timestamp: An aware `datetime`, or milliseconds since the epoch. Defaults to the current time.
                 Retention counts from it, and a warning is logged if it has already expired.
             on_delivery: Not supported; any value but None raises an error. Use
                 `send(...).add_done_callback(callback)` instead.
@@ -157,21 +162,23 @@ class Producer(SuggestsNames):
             is_known = False
         if not is_known:
             buffer = self._backend.buffer_of(topic)
+        key_data: Any = key
+        data: Any = value
         if buffer.serializes:
-            key, value, headers = self._serialized(topic, key, value, headers)
-        if type(value) is not bytes and value is not None:
-            value = to_bytes(value, "value_serializer")
-        if type(key) is not bytes and key is not None:
-            key = to_bytes(key, "key_serializer")
-        size = RECORD_OVERHEAD_BYTES if value is None else len(value) + RECORD_OVERHEAD_BYTES
-        if key is not None:
-            size += len(key)
+            key_data, data, headers = self._serialized(topic, key, value, headers)
+        if type(data) is not bytes and data is not None:
+            data = to_bytes(data, "value_serializer")
+        if type(key_data) is not bytes and key_data is not None:
+            key_data = to_bytes(key_data, "key_serializer")
+        size = RECORD_OVERHEAD_BYTES if data is None else len(data) + RECORD_OVERHEAD_BYTES
+        if key_data is not None:
+            size += len(key_data)
         if partition is not None:
             partition = buffer.checked_partition(partition)
-        elif buffer.hashes and key is not None:
-            partition = crc32(key) % buffer.count  # inlined: two Python calls would cost more than the hash
+        elif buffer.hashes and key_data is not None:
+            partition = crc32(key_data) % buffer.count  # inlined: two Python calls cost more than the hash
         else:
-            partition = buffer.place(key, value)
+            partition = buffer.place(key_data, data)
         checked: Headers = ()
         if headers is not None:
             checked = check_headers(headers)
@@ -187,12 +194,12 @@ class Producer(SuggestsNames):
                 batch.size_bytes = total
                 if checked:
                     batch.has_headers = True
-                future = SendFuture(batch, len(batch.tail), key, value, timestamp, checked)
+                future = SendFuture(batch, len(batch.tail), key_data, data, timestamp, checked)
                 # Append unless the batch is closed (`append` returns None). No other thread can close it
                 # between the check and the append; see `producer_batch`.
                 if (batch.is_closed or batch.tail.append(future)) is None:  # type: ignore[func-returns-value]
                     return future
-        return self._backend.append(buffer, partition, key, value, checked, timestamp, size)
+        return self._backend.append(buffer, partition, key_data, data, checked, timestamp, size)
 
     def _serialized(self, topic: str, key: Any, value: Any, headers: Any) -> tuple[Any, Any, Any]:
         if self._serialize_record is not None:
@@ -203,7 +210,11 @@ class Producer(SuggestsNames):
             value = self._serialize_value(value)
         return key, value, headers
 
-    def send_many(self, topic: str, items: Iterable[Any]) -> SentMany:
+    def send_many(
+        self,
+        topic: str,
+        items: Iterable[tuple[K_contra | None, V_contra | None] | RecordLike[K_contra, V_contra]],
+    ) -> SentMany:
         """Send many records in one call, which is several times faster than calling `send()` for each.
 
         This method raises the same errors as `send()`. If it does, records before the offending one may
@@ -225,13 +236,13 @@ class Producer(SuggestsNames):
         """
         forks.notice()
         written = None
-        if speedups is not None and (found := speedups.write_pairs(self, topic, items)) is not None:
-            segments, items = found
+        if speedups is not None and (progress := speedups.write_pairs(self, topic, items)) is not None:
+            segments, items = progress
             written = SentMany(segments, None)
             if not items:
                 return written
         self._backend.check_open()
-        listed = items if isinstance(items, list) else list(items)
+        listed: list[Any] = items if isinstance(items, list) else list(items)
         columns = split_items(listed)
         of_records = self._serialize_record
         if columns is None or (of_records is not None and of_records.adds_headers):
@@ -257,8 +268,8 @@ class Producer(SuggestsNames):
         values: Sequence[bytes | None],
         keys: Sequence[bytes | None] | None = None,
         *,
-        timestamps: int | Sequence[int] | None = None,
-        headers: Sequence[Headers] | None = None,
+        timestamps: int | datetime | Sequence[int | datetime] | None = None,
+        headers: Sequence[HeadersLike] | None = None,
         partition: int | None = None,
     ) -> SentMany:
         """Send many records given as columns, which is much faster than `send_many()`.
@@ -270,9 +281,8 @@ class Producer(SuggestsNames):
             topic: The name of the topic.
             values: The value of each record, as bytes or None.
             keys: The key of each record, as bytes or None. By default no record has a key.
-            timestamps: Milliseconds since the epoch, as one value for all records or one per record. Defaults
-                to the current time.
-            headers: The headers of each record, as `(name, value)` pairs of a `str` and bytes or None.
+            timestamps: One timestamp for all records or one per record, as for `send()`.
+            headers: The headers of each record, as for `send()`.
             partition: The partition for all records. By default the partitioner chooses for each record.
 
         Returns:
@@ -312,7 +322,7 @@ class Producer(SuggestsNames):
                 )
         return SentMany([(future.batch, 0, 1) for future in futures], None, futures)
 
-    def flush(self, timeout: float | None = None, **others: NoReturn) -> None:
+    def flush(self, timeout: Seconds | None = None, **others: NoReturn) -> None:
         """Send all buffered records and block until each one is written or has failed.
 
         Args:
@@ -329,7 +339,7 @@ class Producer(SuggestsNames):
         self._backend.check_open()
         self._backend.flush(milliseconds("flush", timeout, self._default_timeout_ms))
 
-    def close(self, timeout: float | None = None, **others: NoReturn) -> None:
+    def close(self, timeout: Seconds | None = None, **others: NoReturn) -> None:
         """Abort any open transaction, flush buffered records and close the producer.
 
         The producer is closed even if one of the errors below is raised. Closing it again has no effect,
@@ -358,7 +368,7 @@ class Producer(SuggestsNames):
         if not backend.after_own_step(partial(self.close, timeout)):
             backend.closing.run(partial(self._close, timeout, timeout_ms), timeout_ms)
 
-    def _close(self, timeout: float | None, timeout_ms: int) -> None:
+    def _close(self, timeout: Seconds | None, timeout_ms: int) -> None:
         backend = self._backend
         if backend.is_closed:
             return

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import msgspec
 
-from streamlog.record import Record
+from streamlog.record import K_co, Record, V_co
 
 
-class Job(Record, frozen=True):
+class Job(Record[K_co, V_co], frozen=True):
     """A `Record` that a share group has delivered.
 
     Attributes:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Generic
 
 from streamlog import pitfalls
 from streamlog.client.consuming.polled_list import PolledList
@@ -14,6 +14,7 @@ from streamlog.client.timeouts import milliseconds
 from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RENEW, RETURN
 from streamlog.errors import DeserializationError, IllegalStateError, InvalidRecordStateError, StreamlogError
 from streamlog.errors.wording import plural
+from streamlog.record import K_co, V_co
 from streamlog.runtime import call_all
 
 if TYPE_CHECKING:
@@ -21,13 +22,15 @@ if TYPE_CHECKING:
 
     from typing_extensions import Self
 
+    from streamlog.config.durations import Seconds
+
 HeldJobs = dict[tuple[str, int, int], tuple[Job, Job]]
 """By topic, partition and offset, each job as the application got it and as it is stored."""
 OUTCOMES: Final = {"accept": ACCEPT, "release": RELEASE, "reject": REJECT, "renew": RENEW}
 WAIT_MS: Final = 1_000
 
 
-class ShareConsumer:
+class ShareConsumer(Generic[K_co, V_co]):
     """A member of a share group, which holds a lock on each job until it acknowledges the job.
 
     Get one from `ShareGroup.consumer`, and use it in one thread at a time.
@@ -78,7 +81,7 @@ class ShareConsumer:
         """Whether `stop_at_end` is set, and the last poll found that the group has finished its jobs."""
         return self._engine.membership.at_end
 
-    def poll(self, timeout: float = 1.0, max_records: int | None = None) -> list[Job]:
+    def poll(self, timeout: Seconds = 1.0, max_records: int | None = None) -> list[Job[K_co, V_co]]:
         """Lock and return the next jobs. In implicit mode, first accept those of the previous poll.
 
         Args:
@@ -105,7 +108,7 @@ class ShareConsumer:
             jobs.append(job)
         return jobs
 
-    def __iter__(self) -> Iterator[Job]:
+    def __iter__(self) -> Iterator[Job[K_co, V_co]]:
         """Yield jobs until `wakeup()` is called or, with `stop_at_end`, until the group has finished its jobs.
 
         In implicit mode, asking for the next job accepts the previous one. If the loop ends early, by an

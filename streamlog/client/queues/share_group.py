@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, cast
 
 from msgspec.structs import replace
 
@@ -23,6 +23,7 @@ from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
 from streamlog.errors import ConfigError, DiskFullError, InvalidGroupIdError, ReadOnlyError, StoreFullError
+from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
@@ -32,17 +33,18 @@ if TYPE_CHECKING:
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.client.report import Report
-    from streamlog.record import TopicPartition
+    from streamlog.record import HeadersLike, TopicPartition
 
 DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 """Scheduled jobs are enqueued in transactions, so only `read_committed` sees each of them once."""
 PRODUCER_OPTIONS: Final = ("key_serializer", "value_serializer", "partitioner", "max_request_size")
 
 
-class ShareGroup(HandlerGroup):
+class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
     """A job queue: any number of consumers take single records from its topics, and acknowledge each one.
 
     Get one from `Cluster.share_group`. Enqueue jobs with any producer, or for later with `schedule`.
+    The type parameters are those of the jobs' keys and values, and of the values that `schedule` accepts.
 
     Attributes:
         group_id (str): The name of the group.
@@ -143,12 +145,12 @@ class ShareGroup(HandlerGroup):
     def schedule(
         self,
         topic: str,
-        value: Any,
+        value: V_contra | None,
         key: Any = None,
         *,
         delay: float | str | timedelta | None = None,
         at: datetime | None = None,
-        headers: Any = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
     ) -> None:
         """Store a job that is to be enqueued later, exactly once and never early.
