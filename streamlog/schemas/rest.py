@@ -9,6 +9,8 @@ Not implemented: contexts, exporters, metadata, tags, rules and encryption.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog.client.schema_registry import RegisteredSchema
@@ -220,6 +222,36 @@ class Request:
 
 def _not_set(subject: str, what: str, code: int) -> SchemaNotFoundError:
     return SchemaNotFoundError(f"subject {subject!r} has no {what} of its own", error_code=code)
+
+
+_CONFLUENT_MESSAGES: Final = {
+    40401: ("Subject '{subject}' not found.",),
+    40402: ("Version {version} not found.",),
+    40403: ("Schema {id} not found", "Schema not found"),
+    40404: ("Subject '{subject}' was soft deleted.Set permanent=true to delete permanently",),
+    40405: ("Subject '{subject}' was not deleted first before being permanently deleted",),
+    40406: (
+        "Subject '{subject}' Version {version} was soft deleted.Set permanent=true to delete permanently",
+    ),
+    40407: ("Subject '{subject}' Version {version} was not deleted first before being permanently deleted",),
+    40408: ("Subject '{subject}' does not have subject-level compatibility configured",),
+    40409: ("Subject '{subject}' does not have subject-level mode configured",),
+    40901: ('Schema being registered is incompatible with an earlier schema for subject "{subject}"',),
+    42201: ("Invalid schema",),
+    42202: ("The specified version '{version}' is not a valid version id.",),
+    42203: ("Invalid compatibility level.",),
+    42206: ("One or more references exist to the schema",),
+}
+"""The wording of Confluent's registry, on which test suites assert. The first that the path can fill applies."""
+
+
+def confluent_message(error: SchemaRegistryError, handler: Callable[..., Any], arguments: list[str]) -> str:
+    """Return the message for a handler's error: Confluent's wording, followed by the explanation."""
+    path = dict(zip(list(signature(handler).parameters)[1:], arguments, strict=False))
+    for template in _CONFLUENT_MESSAGES.get(error.error_code, ()):
+        with suppress(KeyError):
+            return f"{template.format_map(path)} ({error})"
+    return str(error)
 
 
 Handlers = Mapping[str, Callable[..., Any]]

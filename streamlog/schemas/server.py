@@ -19,7 +19,7 @@ from streamlog.errors.schemas import SchemaRegistryError
 from streamlog.runtime import ERROR, Logger
 from streamlog.runtime.http_server import HttpServer, foreign_request_problem, is_loopback
 from streamlog.schemas.formats.parsed import SCHEMA_BYTES_MAX
-from streamlog.schemas.rest import Request, Text, route
+from streamlog.schemas.rest import Request, Text, confluent_message, route
 
 if TYPE_CHECKING:
     from streamlog.schemas.embedded import EmbeddedRegistry
@@ -109,9 +109,12 @@ class Application:
         if method not in handlers:
             raise SchemaRegistryError(f"{path:.200} allows only {', '.join(handlers)}", error_code=405)
         body = _body(environ) if method in ("POST", "PUT") else {}
-        return handlers[method](
-            Request(self._registry, dict(parse_qsl(environ["QUERY_STRING"])), body), *arguments
-        )
+        request = Request(self._registry, dict(parse_qsl(environ["QUERY_STRING"])), body)
+        try:
+            return handlers[method](request, *arguments)
+        except SchemaRegistryError as error:
+            message = confluent_message(error, handlers[method], arguments)
+            raise SchemaRegistryError(message, error_code=error.error_code) from error
 
 
 def _credentials(header: str) -> tuple[str, str]:
