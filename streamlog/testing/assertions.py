@@ -1,6 +1,6 @@
 """`assert_records`, which compares a topic with the expected records and reports a readable diff.
 
-Each expected item is paired with the first unpaired record that matches it. Whatever remains on either side
+Each expected item is paired with a record that matches it, by preference the first. Whatever remains on either side
 is missing or extra. Kafka guarantees order only within a partition, so the order of the paired records is
 checked per partition and not across partitions.
 """
@@ -11,8 +11,10 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.errors.wording import plural
 from streamlog.record import Record
+from streamlog.testing.matching import data_matches, with_decoded_data
 from streamlog.testing.records import read_records
 
 if TYPE_CHECKING:
@@ -29,8 +31,9 @@ def assert_records(cluster: Cluster, topic: str, expected: Iterable[Any], *, ord
 
     The topic is read as it is now. To wait for records first, use `settle` or `wait_for_records`.
 
-    In expected keys and values, a string matches its UTF-8 encoding. A dict, list or number matches JSON that
-    decodes to an equal value.
+    In expected keys and values, a string matches its UTF-8 encoding. A dict, list, number or string also matches
+    data that decodes to an equal value, with its registered schema or as JSON. A dataclass, pydantic model or
+    `msgspec.Struct` matches data that decodes to an equal instance. `unittest.mock.ANY` matches anything.
 
     Args:
         cluster: The cluster that has the topic.
@@ -52,25 +55,21 @@ def assert_records(cluster: Cluster, topic: str, expected: Iterable[Any], *, ord
     """
     __tracebackhide__ = True
     wanted = list(expected)
-    found = read_records(cluster, topic)
-    lines = differences(wanted, found, ordered=ordered)
+    records = read_records(cluster, topic)
+    lines = differences(wanted, records, ordered=ordered)
+    if lines and may_have_schemas(cluster):
+        lines = differences(wanted, with_decoded_data(cluster, records), ordered=ordered)
     if lines:
-        counts = f"expected {plural(len(wanted), 'record')}, found {len(found):,}"
+        counts = f"expected {plural(len(wanted), 'record')}, found {len(records):,}"
         raise AssertionError("\n".join([f"topic {topic!r} differs: {counts}", *lines]))
 
 
-def differences(expected: Sequence[Any], found: Sequence[Record], *, ordered: bool = True) -> list[str]:
+def differences(expected: Sequence[Any], records: Sequence[Record], *, ordered: bool = True) -> list[str]:
     """Return lines that describe how the records differ from the expected ones; empty if they match."""
-    unmatched = list(found)
-    missing: list[tuple[int, Any]] = []
-    pairs: list[tuple[Record, int]] = []
-    for index, wanted in enumerate(expected):
-        match = next((record for record in unmatched if matches(wanted, record)), None)
-        if match is None:
-            missing.append((index, wanted))
-        else:
-            unmatched.remove(match)
-            pairs.append((match, index))
+    paired = _paired(expected, records)
+    pairs = [(records[position], index) for position, index in paired.items()]
+    unmatched = [record for position, record in enumerate(records) if position not in paired]
+    missing = [(index, expected[index]) for index in sorted({*range(len(expected))} - {*paired.values()})]
     lines = []
     for index, wanted in missing:
         near = next((record for record in unmatched if _has_key_of(wanted, record)), None)
@@ -85,49 +84,57 @@ def differences(expected: Sequence[Any], found: Sequence[Record], *, ordered: bo
         [f"  extra    {_location(record)} {_describe(record)}" for record in unmatched]
     )
     lines += _truncated(_order_errors(pairs)) if ordered else []
-    return [] if lines and ordered and _is_interleaving(expected, found) else lines
+    return [] if lines and ordered and _is_interleaving(expected, records) else lines
 
 
 def matches(wanted: Any, record: Record) -> bool:
     """Return whether a record matches an expected item, as defined by `assert_records`."""
     if isinstance(wanted, Record):
-        same = _equals(wanted.key, record.key) and _equals(wanted.value, record.value)
+        same = data_matches(wanted.key, record.key) and data_matches(wanted.value, record.value)
         return same and wanted.headers == record.headers
     if isinstance(wanted, tuple) and len(wanted) == 2:
-        return _equals(wanted[0], record.key) and _equals(wanted[1], record.value)
+        return data_matches(wanted[0], record.key) and data_matches(wanted[1], record.value)
     if callable(wanted):
         return bool(wanted(record))
-    return _equals(wanted, record.value)
+    return data_matches(wanted, record.value)
 
 
-def _equals(wanted: Any, actual: Any) -> bool:
-    if isinstance(wanted, str):
-        wanted = wanted.encode()
-    if wanted is None or isinstance(wanted, (bytes, bytearray, memoryview)) or not isinstance(actual, bytes):
-        return bool(wanted == actual)
-    import json
-
-    try:
-        return bool(json.loads(actual) == wanted)
-    except ValueError:
-        return False
+def _paired(expected: Sequence[Any], records: Sequence[Record]) -> dict[int, int]:
+    """Pair as many items as possible, and return the index of the item for the position of each paired record."""
+    paired: dict[int, int] = {}
+    free = dict(enumerate(records))
+    for index in range(len(expected)):
+        # An earlier item, such as ANY, may have to give up its record and take another (an augmenting path).
+        paths: list[tuple[int, dict[int, int]]] = [(index, {})]
+        visited: set[int] = set()
+        for seeker, moves in paths if free else ():
+            wanted = expected[seeker]
+            position = next((at for at, record in free.items() if matches(wanted, record)), None)
+            if position is not None:
+                paired |= {**moves, position: seeker}
+                del free[position]
+                break
+            taken = [at for at in paired if at not in visited and matches(wanted, records[at])]
+            visited.update(taken)
+            paths += [(paired[at], {**moves, at: seeker}) for at in taken]
+    return paired
 
 
 def _has_key_of(wanted: Any, record: Record) -> bool:
     """Return whether the record has the expected key, which makes it a near match."""
     key = wanted.key if isinstance(wanted, Record) else wanted[0] if isinstance(wanted, tuple) else None
-    return key is not None and _equals(key, record.key)
+    return key is not None and data_matches(key, record.key)
 
 
-def _is_interleaving(expected: Sequence[Any], found: Sequence[Record]) -> bool:
+def _is_interleaving(expected: Sequence[Any], records: Sequence[Record]) -> bool:
     """Return whether the expected sequence is an interleaving of the partitions.
 
     Pairing by first match is not enough, because an expected item may match several equal records.
     """
-    if len(expected) != len(found):
+    if len(expected) != len(records):
         return False
     logs: dict[int, list[Record]] = {}
-    for record in sorted(found, key=lambda record: (record.partition, record.offset)):
+    for record in sorted(records, key=lambda record: (record.partition, record.offset)):
         logs.setdefault(record.partition, []).append(record)
     partitions = list(logs.values())
     reached = {(0,) * len(partitions)}  # possible counts of matched records, per partition

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import dataclass
+from datetime import datetime, timezone
 from typing import Any
+from unittest.mock import ANY
 
+import pydantic
 import pytest
 
-from streamlog import Cluster, Record
+from streamlog import Cluster, Record, serde
 from streamlog.testing.assertions import LINES_MAX, assert_records, differences
 
 A1 = Record("orders", 0, 0, key=b"alice", value=b"1")
@@ -80,3 +84,50 @@ def test_assert_records_compares_a_topic(cluster: Cluster) -> None:
         AssertionError, match=r"topic 'orders' differs: expected 1 record, found 2\n  extra .*bob"
     ):
         assert_records(cluster, "orders", [("alice", "a hat")])
+
+
+@dataclass
+class Order:
+    id: int
+    placed: datetime
+
+
+class OrderModel(pydantic.BaseModel):
+    id: int
+    placed: datetime
+
+
+class Aliased(pydantic.BaseModel):
+    order_id: int = pydantic.Field(alias="id")
+
+
+PLACED = datetime(2026, 1, 5, tzinfo=timezone.utc)
+
+
+@pytest.mark.parametrize("format", [serde.json, serde.avro, serde.json_schema])
+def test_dicts_and_instances_match_decoded_records(cluster: Cluster, format: Any) -> None:
+    with cluster.producer(value_serializer=format(Order)) as producer:
+        producer.send("orders", Order(1, PLACED), b"order-17")
+    for value in Order(1, PLACED), Order(1, ANY), OrderModel(id=1, placed=PLACED), {"id": 1, "placed": ANY}:
+        assert_records(cluster, "orders", [(ANY, value)])
+    for value in Order(2, PLACED), OrderModel(id=2, placed=PLACED), {"id": 1}, "1":
+        with pytest.raises(AssertionError, match=r"is key=b'order-17' value=(b'\{\"id|\{'id': 1)"):
+            assert_records(cluster, "orders", [(ANY, value)])
+
+
+def test_registered_string_key_matches_a_string(cluster: Cluster) -> None:
+    with cluster.producer(key_serializer=serde.avro('"string"')) as producer:
+        producer.send("orders", b"\xff", "alice")
+    assert_records(cluster, "orders", [("alice", ANY)])
+
+
+@pytest.mark.parametrize("value", [b'{"id": 1}', b'{"order_id": 1}'])
+def test_model_matches_its_aliases_or_its_names(value: bytes) -> None:
+    assert differences([Aliased(id=1)], [Record(value=value)]) == []
+    assert differences([Aliased(id=2)], [Record(value=value)]) != []
+
+
+@pytest.mark.parametrize("ordered", [True, False])
+def test_any_leaves_a_record_to_the_item_that_needs_it(ordered: bool) -> None:
+    assert differences([ANY, ("alice", ANY), 3], [A1, A3, B2], ordered=ordered) == []
+    assert differences([ANY, 3, 3], [A1, A3, B2], ordered=ordered) != []
