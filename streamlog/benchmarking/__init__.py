@@ -1,6 +1,6 @@
 """The benchmark harness for users' pipelines, which `streamlog.testing` and `streamlog perf pipeline` expose.
 
-    inputs --> driver --> a temporary cluster <--> pipelines
+    inputs --> driver --> a temporary cluster <--> pipelines, handlers, queries
                                  |
                              observers --> completion --> figures --> results --> comparison, page
 
@@ -12,5 +12,5 @@ Invariants:
  2. Each trial has a new cluster, so it starts without state and leaves the user's topics unchanged.
  3. A figure that cannot be measured is an error or `None`. Anything that qualifies a figure is a note.
 
-Not implemented: load on several input topics, async handlers, and clusters with several brokers or on Kafka.
+Not implemented: load on several input topics, pull queries, and clusters with several brokers or on Kafka.
 """

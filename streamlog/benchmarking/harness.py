@@ -4,16 +4,21 @@ from __future__ import annotations
 
 import os
 import platform
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import closing
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
+from streamlog.benchmarking.handlers import Handler, JobHandler
 from streamlog.benchmarking.inputs import open_inputs
-from streamlog.benchmarking.pipelines import pipeline_of
+from streamlog.benchmarking.pipelines import Applications, Command, Pipeline
 from streamlog.benchmarking.results import BenchmarkResult
 from streamlog.benchmarking.search import estimate, highest_rate
 from streamlog.benchmarking.settings import BACKLOG_RECORDS, Settings, check_number
 from streamlog.benchmarking.trial import Trials
 from streamlog.errors import ConfigError
+from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
     from streamlog.benchmarking.figures import Trial
@@ -21,13 +26,11 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.topic import Topic
     from streamlog.connectors.files.file_source import FileSource
     from streamlog.files import FilePath
-    from streamlog.record import Record
-    from streamlog.streams.app import Streams
 
 
 def benchmark_pipeline(
-    pipeline: Streams | Sequence[Streams] | Callable[[Record], Any] | Sequence[FilePath],
-    records: Callable[[int], Any] | FilePath | FileSource | Topic,
+    pipeline: Streams | Sequence[Streams] | Callable[[Any], Any] | str | Sequence[FilePath],
+    records: Callable[[int], Any] | Iterable[Any] | FilePath | FileSource | Topic,
     *,
     rate: float | None = None,
     backlog: int | None = None,
@@ -41,19 +44,21 @@ def benchmark_pipeline(
     sync: str = "off",
     setup: Callable[[Cluster], object] | None = None,
     timeout: float = 30.0,
+    queue: bool = False,
     **options: Any,
 ) -> BenchmarkResult:
     """Feed records to a pipeline, and measure its throughput and latency.
 
     Each trial starts the pipeline on a new temporary cluster. Give one of `rate`, `backlog` and `p99_ms`.
-    The default is a backlog of 10,000 records.
+    The default is a backlog of 10,000 records. A trial is shortened to at most 512 MiB, with a note.
 
     Args:
-        pipeline: A streams application or a list of them, a handler of records, or the command of a Kafka
-            client program as a list. A command gets the address in `$KAFKA_BOOTSTRAP_SERVERS`, and in place
-            of `{bootstrap}` in its arguments.
-        records: A function, a path, a `connectors.files(...)` source or a `Topic`. A function takes the
-            record's number, and returns a value, a `(key, value)` tuple or a `Record`. Keys and values other
+        pipeline: A streams application or a list of them, a blocking or async handler, SQL, or the command of
+            a Kafka client program as a list. SQL has persistent queries or ends with a SELECT, which runs as one.
+            A command gets the address in `$KAFKA_BOOTSTRAP_SERVERS`, and in place of `{bootstrap}` in its
+            arguments.
+        records: A list, a function of the record's number, a path, a `connectors.files(...)` source or a `Topic`.
+            An item or a function's result is a value, a `(key, value)` tuple or a `Record`. Keys and values other
             than bytes are serialized in the formats that the pipeline declares. A path is read as CSV,
             JSON or lines, depending on its extension. Records get new timestamps and partitions.
         rate: Send this many records per second.
@@ -62,7 +67,7 @@ def benchmark_pipeline(
         seconds: The duration of each trial at a fixed rate.
         warmup: The number of records that the pipeline finishes before each trial is timed.
         repeats: How often to repeat the trial, or the whole search.
-        topic: The input topic. Required for a command, and for an application with several inputs.
+        topic: The input topic. Required for a command, and for an application or SQL with several inputs.
         output: For a handler, the topic to which `Cluster.process` writes its results. For a command, the
             topic to measure up to, instead of its commits. It must then write one record per input with the
             same key; inputs without a key get one.
@@ -71,7 +76,9 @@ def benchmark_pipeline(
         setup: A function that is called with each new cluster, for example to fill a table.
         timeout: How many seconds the pipeline may take to start, to make progress, and to catch up with a
             fixed rate after the last record.
-        **options: For a handler, the options of `ConsumerGroup.run` or `Cluster.process`, such as `workers`.
+        queue: Run the handler in a job queue, as `ShareGroup.run` does. A job counts as finished once the
+            earlier jobs of its partition are, so its latency is an upper bound.
+        **options: For a handler, the options of its group and of `run` or `Cluster.process`, such as `workers`.
 
     Returns:
         The figures of all trials.
@@ -94,10 +101,13 @@ def benchmark_pipeline(
     )
     check_number("repeats", repeats)
     check_number("timeout", timeout)
-    subject = pipeline_of(pipeline, topic, output, options)
+    subject = _pipeline_of(pipeline, topic, output, queue, options)
     if output == subject.topic:
         raise ConfigError(f"output={output!r} is also the input topic; choose another", option="output")
-    with open_inputs(records, subject.formats) as inputs:
+    with closing(subject), open_inputs(records, subject.formats) as inputs:
+        settings = replace(settings, warmup=inputs.fitting(0, warmup))
+        if backlog is not None:
+            settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
         trials, capacities = _repeat(Trials(subject, inputs, settings, setup, timeout), settings, repeats)
     notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
     if os.getloadavg()[0] > 1.5 * (os.cpu_count() or 1):
@@ -109,6 +119,40 @@ def benchmark_pipeline(
         trials=tuple(trials),
         capacities=tuple(capacities),
         notes=tuple(dict.fromkeys(notes)),
+    )
+
+
+def _pipeline_of(
+    given: Any, topic: str | None, output: str | None, is_queue: bool, options: dict[str, Any]
+) -> Pipeline:
+    """Return the pipeline for the arguments of `benchmark_pipeline`, or raise ConfigError."""
+    if is_queue and (output is not None or not callable(given)):
+        raise ConfigError("queue=True needs a handler, and no output", option="queue")
+    if callable(given):
+        return (JobHandler if is_queue else Handler)(given, topic or "input", output, options)
+    if options:
+        option = next(iter(options))
+        raise ConfigError(f"unknown argument {option!r}; only a handler takes further options", option=option)
+    parts = [given] if isinstance(given, Streams) else given if isinstance(given, (list, tuple)) else []
+    if isinstance(given, str):
+        from streamlog.benchmarking.queries import Queries
+
+        if output is not None:
+            raise ConfigError("a query names its own output; omit output", option="output")
+        return Queries(given, topic)
+    if parts and all(isinstance(part, Streams) for part in parts):
+        if output is not None:
+            raise ConfigError("a streams application names its own outputs; omit output", option="output")
+        return Applications([app.program for app in parts], topic)
+    if parts and all(isinstance(part, (str, os.PathLike)) for part in parts):
+        if topic is None:
+            raise ConfigError("set topic to the name of the topic that the command reads", option="topic")
+        return Command(list(map(str, parts)), topic, output)
+    allowed = (
+        'a Streams application or a list of them, a handler, SQL, or a command such as ["python", "app.py"]'
+    )
+    raise ConfigError(
+        f"invalid pipeline={given!r:.80}: expected {allowed}", option="pipeline", allowed=allowed
     )
 
 

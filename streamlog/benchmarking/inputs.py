@@ -1,9 +1,9 @@
-"""Get the records of a benchmark from a function, a file or a topic."""
+"""Get the records of a benchmark from a list, a function, a file or a topic."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
 from heapq import merge
 from itertools import count, cycle, islice
@@ -14,7 +14,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from streamlog.backends.local.opening import open_cluster
-from streamlog.benchmarking.settings import RECORDS_MAX
+from streamlog.benchmarking.settings import BYTES_MAX, RECORDS_MAX, RECORDS_MIN
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX
 from streamlog.client.cluster.topic import Topic, committed_reader
@@ -43,19 +43,42 @@ class Inputs:
     def __init__(self, records: Iterator[Record], name: str, cluster: Cluster | None = None) -> None:
         self._unread, self._name, self.cluster = records, name, cluster
         self._records: list[Record] = []
-        self.notes: list[str] = []
+        self._notes: dict[str, str] = {}
+
+    @property
+    def notes(self) -> list[str]:
+        """The ways in which the records so far differ from what was requested."""
+        return list(self._notes.values())
 
     def take(self, wanted: int) -> list[Record]:
         """Return the first records, repeating them if there are too few."""
-        records = self._records
-        records += islice(self._unread, max(0, wanted - len(records)))
-        if not records:
+        return list(islice(self._endless(), wanted))
+
+    def fitting(self, start: int, wanted: int) -> int:
+        """Return how many of the wanted records after the first `start` fit in `BYTES_MAX`. Read no further."""
+        total = 0
+        for number, record in enumerate(islice(self._endless(), start, start + wanted)):
+            total += len(record.key or b"") + len(record.value or b"")
+            if record.headers:
+                total += sum(len(name) + len(value or b"") for name, value in record.headers)
+            if total > BYTES_MAX and number >= RECORDS_MIN:
+                self._notes["size"] = (
+                    f"only {number:,} of {wanted:,} records were sent, to stay within {BYTES_MAX >> 20} MiB"
+                )
+                return number
+        return wanted
+
+    def _endless(self) -> Iterator[Record]:
+        yield from self._records
+        for record in self._unread:
+            self._records.append(record)
+            yield record
+        if not self._records:
             raise BenchmarkError(f"{self._name} has no records")
-        if len(records) < wanted:
-            self.notes = [
-                f"{self._name} has only {plural(len(records), 'record')}, so the input was repeated"
-            ]
-        return list(islice(cycle(records), wanted))
+        self._notes["repeated"] = (
+            f"{self._name} has only {plural(len(self._records), 'record')}, so the input was repeated"
+        )
+        yield from cycle(self._records)
 
 
 def file_source(path: str | os.PathLike[str], format: str | None = None, **options: Any) -> FileSource:
@@ -69,7 +92,7 @@ def file_source(path: str | os.PathLike[str], format: str | None = None, **optio
 
 @contextmanager
 def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
-    """Open the `records` argument of a benchmark. `formats` applies to the records of a function."""
+    """Open the `records` argument of a benchmark. `formats` applies to those of a list or a function."""
     if isinstance(given, (str, os.PathLike)):
         given = file_source(given)
     with ExitStack() as stack:
@@ -81,25 +104,29 @@ def open_inputs(given: object, formats: Formats) -> Iterator[Inputs]:
         elif isinstance(given, Topic):
             yield Inputs(_of_topic(given, stack), f"topic {given.name!r}", given._cluster)
         elif callable(given):
-            yield Inputs((_created(given, number, formats) for number in count()), "the function")
+            yield Inputs(_serialized((given(number) for number in count()), formats), "the function")
+        elif isinstance(given, Iterable) and not isinstance(given, (bytes, Mapping)):
+            yield Inputs(_serialized(given, formats), "the list")
         else:
-            allowed = "a function of the record's number, a path, connectors.files(...) or cluster.topic(...)"
+            allowed = "a list, a function of the record's number, a path, connectors.files(...) or cluster.topic(...)"
             raise ConfigError(
                 f"invalid records={given!r:.80}: expected {allowed}", option="records", allowed=allowed
             )
 
 
-def _created(function: Callable[[int], Any], number: int, formats: Formats) -> Record:
+def _serialized(items: Iterable[Any], formats: Formats) -> Iterator[Record]:
+    number = 0
     try:
-        record = function(number)
-        if not isinstance(record, Record):
-            key, value = record if type(record) is tuple else (None, record)
-            record = Record(key=key, value=value)
-        return replace(
-            record,
-            key=_encoded(record.key, "key", formats.get("key")),
-            value=_encoded(record.value, "value", formats.get("value")),
-        )
+        for item in items:
+            if not isinstance(item, Record):
+                key, value = item if type(item) is tuple else (None, item)
+                item = Record(key=key, value=value)
+            yield replace(
+                item,
+                key=_encoded(item.key, "key", formats.get("key")),
+                value=_encoded(item.value, "value", formats.get("value")),
+            )
+            number += 1
     except Exception as error:
         raise BenchmarkError(f"cannot create input record {number}: {describe_error(error)}") from error
 
@@ -136,13 +163,15 @@ def _copied(source: FileSource, cluster: Cluster) -> Topic:
     with Worker(cluster) as worker:
         worker.source("records", source, to="records", errors_retry_timeout=0)
         worker.end()
-        _wait_for_copy(worker)
+        _wait_for_copy(worker, cluster)
         worker.check()
     if source.skipped:
         raise BenchmarkError(f"cannot read all of the input: {'; '.join(source.details()['skipped'])}")
     return cluster.topic("records")
 
 
-def _wait_for_copy(worker: Worker) -> None:
+def _wait_for_copy(worker: Worker, cluster: Cluster) -> None:
     while not worker.wait(0.1) and worker.status()[0].records < 2 * RECORDS_MAX:
-        pass
+        partitions = cluster.topic("records") if "records" in cluster.topics else ()
+        if sum(partition.size_bytes for partition in partitions) > 3 * BYTES_MAX:  # batches add overhead
+            return

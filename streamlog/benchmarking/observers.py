@@ -10,7 +10,6 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import History
 from streamlog.broker.turns.watching import Watcher
 from streamlog.client.listings import describe_listed
-from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import BenchmarkError, OffsetOutOfRangeError
 from streamlog.errors.wording import plural
 from streamlog.runtime.clock import monotonic_seconds
@@ -22,6 +21,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.topic import Partition
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.queues.share_group import ShareGroup
     from streamlog.record import TopicPartition
 
 POLL_MS: Final = 10
@@ -51,7 +51,7 @@ class CommitObserver:
         self._brokers = brokers_of(cluster)
         self._watcher = Watcher(self._brokers.runtime, self._brokers.watch_lock)
         self._history = History(load.topic)
-        self._groups: list[ConsumerGroup] = []
+        self._groups: list[ConsumerGroup | ShareGroup] = []
         self._between: list[Partition] = []
         """The partitions of the intermediate topics."""
         self._watermarks: dict[TopicPartition, int] = {}
@@ -62,13 +62,15 @@ class CommitObserver:
     def discover(self) -> bool:
         """Add the pipeline's new stages, and return whether there are any."""
         stages, cluster = self._history.stages, self._cluster
-        if (found := self._pipeline.stages()) <= stages:
+        if (current := self._pipeline.stages()) <= stages:
             return False
         if not stages:
-            for number in range(len(self._brokers.topics[CONSUMER_OFFSETS_TOPIC].partitions)):
-                self._watcher.watch(self._brokers.partition(CONSUMER_OFFSETS_TOPIC, number), None)
-        stages |= found
-        self._groups = [cluster.consumer_group(name) for name in sorted({stage.group for stage in stages})]
+            offsets_topic = self._pipeline.offsets_topic
+            for number in range(len(self._brokers.topics[offsets_topic].partitions)):
+                self._watcher.watch(self._brokers.partition(offsets_topic, number), None)
+        stages |= current
+        names = sorted({stage.group for stage in stages})
+        self._groups = [self._pipeline.group(cluster, name) for name in names]
         topics = {stage.topic for stage in stages} - {self._load.topic}
         self._between = [partition for topic in topics for partition in cluster.topic(topic)]
         return True

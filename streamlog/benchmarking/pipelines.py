@@ -1,15 +1,14 @@
-"""Start and inspect the three kinds of pipeline: streams applications, a handler and a command."""
+"""The interface for starting and inspecting a pipeline, and two kinds: streams applications and a command."""
 
 from __future__ import annotations
 
 import os
 import signal
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
-from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -17,19 +16,17 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.benchmarking.completion import Stage
 from streamlog.benchmarking.omissions import SetupCounts, setup_counts_of
 from streamlog.benchmarking.threads import STOP_SECONDS, Background
-from streamlog.client.groups.handling import check_blocking
-from streamlog.client.serde import SCHEMA, Serde
+from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
-from streamlog.streams.app import Streams
-from streamlog.streams.rows.formats import format_of
-from streamlog.streams.rows.step_names import lambda_name
 from streamlog.streams.running.main_loop import ThreadedRun, already_running
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
 if TYPE_CHECKING:
     from streamlog.benchmarking.inputs import Formats
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
     from streamlog.streams.program import Program
 
@@ -43,6 +40,11 @@ class Pipeline(ABC):
         topic: The topic that gets the load.
         schema_clusters: The clusters whose schema registries it uses outside a benchmark.
     """
+
+    offsets_topic = CONSUMER_OFFSETS_TOPIC
+    """The internal topic in which its groups store their progress."""
+    needs_samples = False
+    """Whether the records of the warm-up must be in the topic before it starts."""
 
     def __init__(self, name: str, topic: str, output: str | None) -> None:
         self.name, self.topic, self.output = name, topic, output
@@ -63,6 +65,14 @@ class Pipeline(ABC):
     def stages(self) -> set[Stage]:
         """Return the stages that are known so far."""
 
+    def group(self, cluster: Cluster, name: str) -> ConsumerGroup | ShareGroup:
+        """Return the group of a stage."""
+        return cluster.consumer_group(name)
+
+    def close(self) -> None:
+        """Release what it keeps between trials."""
+        self._threads = []
+
     def check(self) -> None:
         """Raise an error if it has failed."""
         for thread in self._threads:
@@ -75,28 +85,6 @@ class Pipeline(ABC):
     def setup_counts(self) -> list[SetupCounts]:
         """Return the counts for each report, after the records from `setup` have been processed."""
         return []
-
-
-def pipeline_of(given: Any, topic: str | None, output: str | None, options: dict[str, Any]) -> Pipeline:
-    """Return the pipeline for the arguments of `benchmark_pipeline`, or raise ConfigError."""
-    if callable(given):
-        return Handler(given, topic or "input", output, options)
-    if options:
-        option = next(iter(options))
-        raise ConfigError(f"unknown argument {option!r}; only a handler takes further options", option=option)
-    parts = [given] if isinstance(given, Streams) else given if isinstance(given, (list, tuple)) else []
-    if parts and all(isinstance(part, Streams) for part in parts):
-        if output is not None:
-            raise ConfigError("a streams application names its own outputs; omit output", option="output")
-        return Applications([app.program for app in parts], topic)
-    if parts and all(isinstance(part, (str, os.PathLike)) for part in parts):
-        if topic is None:
-            raise ConfigError("set topic to the name of the topic that the command reads", option="topic")
-        return Command(list(map(str, parts)), topic, output)
-    allowed = 'a Streams application or a list of them, a handler, or a command such as ["python", "app.py"]'
-    raise ConfigError(
-        f"invalid pipeline={given!r:.80}: expected {allowed}", option="pipeline", allowed=allowed
-    )
 
 
 class Applications(Pipeline):
@@ -125,10 +113,7 @@ class Applications(Pipeline):
             for part, formats in ("key", input_key_formats(program)), ("value", input_formats(program)):
                 if topic in formats:
                     self.formats[part] = formats[topic]
-            if any(node.holds_results or node.ticks for node in program.topology.nodes):
-                self.notes.append(
-                    "the time for which windows, joins or timers hold results back is not included"
-                )
+            self.notes += holding_notes(program)
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
         self._programs: list[Program] = []
@@ -154,7 +139,7 @@ class Applications(Pipeline):
         return None if is_ready else "it has not restored its stores"
 
     def stages(self) -> set[Stage]:
-        return {stage for program in self._programs for stage in _stages_of(program)}
+        return {stage for program in self._programs for stage in stages_of(program)}
 
     def reports(self) -> list[Report]:
         return [program.run.profile.report() for program in self._programs if program.run.profile]
@@ -163,7 +148,14 @@ class Applications(Pipeline):
         return list(map(setup_counts_of, self._programs))
 
 
-def _stages_of(program: Program) -> Iterator[Stage]:
+def holding_notes(program: Program) -> Iterator[str]:
+    """Yield a note if an application delays results on purpose."""
+    if any(node.holds_results or node.ticks for node in program.topology.nodes):
+        yield "the time for which windows, joins or timers hold results back is not included"
+
+
+def stages_of(program: Program) -> Iterator[Stage]:
+    """Yield the stages of an application that has started."""
     outputs = {repr(topic): topic for topic in program.outputs}
     all_sinks = {node.detail for node in program.topology.nodes if node.kind == "to"}
     for plan in program.run.last_engine.plans if program.run.last_engine else ():
@@ -174,50 +166,6 @@ def _stages_of(program: Program) -> Iterator[Stage]:
             None if is_computed else frozenset([*plan.sends.values(), *(outputs[sink] for sink in sinks)])
         )
         yield from (Stage(program.name, topic, writes) for topic in plan.sources)
-
-
-class Handler(Pipeline):
-    """A function that `ConsumerGroup.run` calls, or `Cluster.process` if there is an output topic."""
-
-    def __init__(
-        self, handler: Callable[..., Any], topic: str, output: str | None, options: dict[str, Any]
-    ) -> None:
-        name = lambda_name(handler) or str(getattr(handler, "__name__", type(handler).__name__))
-        super().__init__(name, topic, output)
-        try:
-            check_blocking(handler)
-        except ConfigError:
-            message = f"the handler {self.name} is async; benchmark it as a step of a streams application"
-            raise ConfigError(message, option="pipeline") from None
-        for part in "key", "value":
-            given = options.get(option := f"{part}_deserializer")
-            if isinstance(given, (str, Serde)):  # a function does not tell how to serialize
-                self.formats[part] = format_of(SCHEMA if given == "schema" else given, option, nonce="")
-        self._handler = handler
-        self._options: dict[str, Any] = {**options, "isolation_level": "read_committed", "stop_at_end": False}
-
-    def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
-        group = self._group = cluster.consumer_group("benchmark", [self.topic])
-        if self.output is None:
-            run = partial(group.run, self._handler, **self._options)
-        else:
-            run = partial(cluster.process, group, self._handler, self.output, **self._options)
-        self._threads = [stack.enter_context(Background("the handler", run, group.stop, timeout))]
-
-    def awaited(self) -> str | None:
-        has_all = len(self._group.members()) == self._options.get("workers", 1)
-        return (
-            None if has_all and self._group.state == "Stable" else "its workers have not joined their group"
-        )
-
-    def stages(self) -> set[Stage]:
-        return {Stage(self._group.group_id, self.topic)}
-
-    def reports(self) -> list[Report]:
-        return [self._group.report()]
-
-    def setup_counts(self) -> list[SetupCounts]:
-        return [SetupCounts()]
 
 
 class Command(Pipeline):

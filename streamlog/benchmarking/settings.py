@@ -11,6 +11,8 @@ from streamlog.errors import ConfigError
 RECORDS_MIN: Final = 10
 RECORDS_MAX: Final = 2_000_000
 """The records of a trial are prepared in memory, so that creating them does not slow the driver down."""
+BYTES_MAX: Final = 512 * 1024 * 1024
+"""The limit for the records of a trial, and separately for its warm-up."""
 BACKLOG_RECORDS: Final = 10_000
 _INTEGERS: Final = {
     "backlog": (RECORDS_MIN, RECORDS_MAX),

@@ -56,10 +56,13 @@ class Trials:
     def run(self, count: int, rate: float | None = None) -> Trial:
         """Measure `count` records at a rate, or as a backlog."""
         warmup = self._settings.warmup
+        count = self._inputs.fitting(warmup, count)
         with ExitStack() as stack:
             self._start(warmup + count, stack)
             setup_counts = self._pipeline.setup_counts()
-            if warmup:
+            if self._pipeline.needs_samples:
+                self._drain(warmup, inf)
+            elif warmup:
                 self._feed(range(warmup), None)
             self._wait_until(self._pipeline.awaited)
             self._observer.discover()
@@ -105,6 +108,8 @@ class Trials:
                 for n, record in enumerate(records)
             ]
         self._load = Load(pipeline.topic, records, settings.partitions)
+        if pipeline.needs_samples:
+            Driver(cluster, self._load, range(settings.warmup), None, is_atomic=False).run()
         pipeline.start(cluster, directory, stack, self._timeout)
         self._wait_until(pipeline.awaited)
         if paired:

@@ -29,8 +29,8 @@ from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import describe_error
 
 DESCRIPTION: Final = """\
-PROGRAM is a Python file with Streams objects, or FILE.py:NAME for one application or handler.
-The file is imported, so keep a call of group.run() under `if __name__ == "__main__"`.
+PROGRAM is a Python file with Streams objects, FILE.py:NAME for one application or handler, or
+FILE.sql. A Python file is imported, so keep a call of group.run() under `if __name__ == "__main__"`.
 Each trial runs on a new temporary cluster. The exit code is 1 if --rate overloads the pipeline.
 
 Examples:
@@ -39,7 +39,7 @@ Examples:
   streamlog perf pipeline --exec 'node app.js {bootstrap}' --topic in --output out --from-topic orders"""
 _SETTINGS: Final = (
     *("rate", "backlog", "p99_ms", "seconds", "warmup", "repeats"),
-    *("topic", "output", "partitions", "sync", "timeout"),
+    *("topic", "output", "partitions", "sync", "timeout", "queue"),
 )
 
 
@@ -63,6 +63,7 @@ def add_parsers(perf: Commands) -> None:
     add("--repeats", type=whole(1), metavar="N", help="number of trials or searches (default 5)")
     add("--topic", metavar="TOPIC", help="the pipeline's input topic")
     add("--output", metavar="TOPIC", help="a handler's output, or a command's if it keeps each record's key")
+    add("--queue", action="store_true", default=None, help="run the handler in a job queue")
     add("--partitions", type=whole(1), metavar="N", help="partitions of each topic (default 2)")
     add("--sync", choices=SYNC_MODES, help="durability of the temporary cluster (default off)")
     add("--setup", metavar="FILE.py:NAME", help="call this function with each new cluster")
@@ -152,6 +153,8 @@ def _pipeline(arguments: argparse.Namespace, load: Callable[[str], Any]) -> Any:
     path = arguments.program
     if ".py:" in path:
         return _named(path, load)
+    if path.lower().endswith(".sql"):
+        return Path(path).read_text(encoding="utf-8-sig")
     if not (found := applications_in(load(path))):
         raise CommandError(f"{path} has no Streams object at its top level; for a handler, use {path}:NAME")
     return found

@@ -1,0 +1,127 @@
+"""The pipelines that consist of one function, blocking or async, for a consumer group or a job queue."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import ExitStack
+from functools import partial
+from inspect import signature
+from typing import TYPE_CHECKING, Any
+
+from streamlog.benchmarking.completion import Stage
+from streamlog.benchmarking.omissions import SetupCounts
+from streamlog.benchmarking.pipelines import Pipeline
+from streamlog.benchmarking.threads import Background
+from streamlog.client.groups.handling import check_blocking
+from streamlog.client.queues.share_group import ShareGroup
+from streamlog.client.serde import SCHEMA, Serde
+from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
+from streamlog.errors import ConfigError
+from streamlog.errors.wording import plural
+from streamlog.streams.rows.formats import format_of
+from streamlog.streams.rows.step_names import lambda_name
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.report import Report
+
+
+class Handler(Pipeline):
+    """A function that `ConsumerGroup.run` calls, or `Cluster.process` if there is an output topic."""
+
+    def __init__(
+        self, handler: Callable[..., Any], topic: str, output: str | None, options: dict[str, Any]
+    ) -> None:
+        name = lambda_name(handler) or str(getattr(handler, "__name__", type(handler).__name__))
+        super().__init__(name, topic, output)
+        for part in "key", "value":
+            given = options.get(option := f"{part}_deserializer")
+            if isinstance(given, (str, Serde)):  # a function does not tell how to serialize
+                self.formats[part] = format_of(SCHEMA if given == "schema" else given, option, nonce="")
+        self._handler, self._workers = handler, options.get("workers", 1)
+        self._options: dict[str, Any] = {**options, "isolation_level": "read_committed", "stop_at_end": False}
+        self._group: Any = None
+        """The group of the current trial, with the handler's API: blocking or asyncio."""
+        self._loop: asyncio.AbstractEventLoop | None = None
+        """One loop for all trials, because a handler's sessions and locks are bound to the first that uses them."""
+
+    def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
+        self._cluster, self._group = cluster, None
+        run: Callable[[], object] = partial(self._run, cluster)
+        try:
+            check_blocking(self._handler)
+        except ConfigError:
+            loop = self._loop = self._loop or asyncio.new_event_loop()
+            run = partial(loop.run_until_complete, self._run_async(cluster))
+        self._threads = [stack.enter_context(Background("the handler", run, self._stop, timeout))]
+
+    def _run(self, cluster: Any) -> Any:
+        """Run the handler on a blocking cluster, or return the coroutine that does so on an asyncio one."""
+        group = self._group = cluster.consumer_group("benchmark", [self.topic])
+        if self.output is None:
+            return group.run(self._handler, **self._options)
+        return cluster.process(group, self._handler, self.output, **self._options)
+
+    async def _run_async(self, cluster: Cluster) -> None:
+        from streamlog.aio.cluster import Cluster as AsyncCluster
+        from streamlog.aio.waiting import Workers
+
+        threads = Workers()
+        try:
+            await self._run(AsyncCluster(threads, cluster))
+        finally:
+            threads.close()
+
+    def _stop(self) -> None:
+        if self._group is not None and self._loop is not None:
+            self._loop.call_soon_threadsafe(self._group.stop)
+        elif self._group is not None:
+            self._group.stop()
+
+    def close(self) -> None:
+        if self._loop is not None and not self._loop.is_running():  # a handler that hangs keeps it running
+            self._loop.close()
+
+    def awaited(self) -> str | None:
+        group = self._cluster.consumer_group("benchmark")
+        if len(group.members()) != self._workers or group.state != "Stable":
+            return "its workers have not joined their group"
+        if self._workers > (partitions := len(self._cluster.topic(self.topic))):
+            self.notes.append(
+                f"there are {self._workers} workers but only {plural(partitions, 'partition')}, so the others "
+                f"were idle; pass partitions={self._workers}"
+            )
+        return None
+
+    def stages(self) -> set[Stage]:
+        return {Stage("benchmark", self.topic)}
+
+    def reports(self) -> list[Report]:
+        return [self._group.report()]
+
+    def setup_counts(self) -> list[SetupCounts]:
+        return [SetupCounts()]
+
+
+class JobHandler(Handler):
+    """A function that `ShareGroup.run` calls. A job counts as finished once all earlier ones in its partition are."""
+
+    offsets_topic = SHARE_STATE_TOPIC
+
+    def _run(self, cluster: Any) -> Any:
+        of_run = signature(ShareGroup.run).parameters
+        options = {name: value for name, value in self._options.items() if name not in of_run}
+        group = self._group = cluster.share_group("benchmark", [self.topic], **options)
+        return group.run(
+            self._handler, **{name: self._options[name] for name in self._options.keys() & of_run}
+        )
+
+    def group(self, cluster: Cluster, name: str) -> ShareGroup:
+        return cluster.share_group(name)
+
+    def awaited(self) -> str | None:
+        has_all = self._cluster.share_group("benchmark").status().members == self._workers
+        return None if has_all else "its workers have not joined their group"
