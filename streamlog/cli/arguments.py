@@ -38,6 +38,7 @@ COMMANDS: Final = {
     "queues": "commands.queues",
     "streams": "commands.streams",
     "serve": "commands.serve",
+    "exec": "commands.execute",
     "ui": "commands.ui",
     "quotas": "commands.quotas",
     "transactions": "commands.transactions",

@@ -90,7 +90,11 @@ def test_tilde_is_not_expanded_in_other_arguments() -> None:
 def test_misspelled_option_of_any_command_gets_a_suggestion() -> None:
     count, whole = 0, build_parser()
     for words, parser in leaves(whole):
-        positionals = ["x" for action in parser._actions if not action.option_strings and action.nargs != "*"]
+        positionals = [
+            "x"
+            for action in parser._actions
+            if not action.option_strings and action.nargs not in ("*", "...")
+        ]
         for option in [name for name in parser._option_string_actions if len(name) > 6 and name[:2] == "--"]:
             wrong = option[:-2] + option[-1]
             with pytest.raises(UsageError, match="did you mean '--") as caught:
