@@ -9,9 +9,11 @@ docs/testing.md explains how to use them.
 
 from __future__ import annotations
 
+import inspect
 import os
 import sys
 from collections.abc import Callable, Generator, Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -19,7 +21,7 @@ import pytest
 if TYPE_CHECKING:
     from streamlog import Cluster, Topic, aio
     from streamlog.testing import BenchmarkResult, Faults, MovingClock
-    from streamlog.testing.fixtures import SharedCluster
+    from streamlog.testing.shared_clusters import SharedCluster
 
 MARKER = (
     "streamlog(**options): cluster options for the `streamlog_cluster` fixture, such as brokers=3 or num_partitions=4; "
@@ -28,9 +30,24 @@ MARKER = (
 BENCHMARK = "pipeline benchmark"
 WARNINGS = "streamlog warnings"
 HAS_FAILED = pytest.StashKey[bool]()
+SHARED_FIXTURES = ("streamlog_module", "streamlog_session")
+"""The fixtures of shared clusters, with the narrowest scope first."""
+SHARED = pytest.StashKey["dict[str, tuple[SharedCluster, set[str]]]"]()
+"""The open cluster of each of those fixtures, and the names of the fixtures that are known to use it."""
+EXPORTED = pytest.StashKey["SharedCluster"]()
+"""The session's cluster, if `streamlog_env` has started it."""
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    _exempt_from_rewriting(pluginmanager)
+    parser.addini(
+        "streamlog_env",
+        "environment variables that get the address of `streamlog_session` before anything is imported",
+        type="args",
+    )
+    parser.addini(
+        "streamlog_options", "options for the clusters of all fixtures, such as num_partitions=4", type="args"
+    )
     group = parser.getgroup("streamlog")
     group.addoption(
         "--streamlog-seed",
@@ -51,6 +68,50 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
 
 
+def _exempt_from_rewriting(pluginmanager: pytest.PytestPluginManager) -> None:
+    """Let Python import streamlog normally, from its bytecode.
+
+    pytest would parse and compile every module of a distribution that has a plugin, and it has no public way to
+    decline. The test helpers need no rewriting, because they build their own messages.
+    """
+    hook = getattr(pluginmanager, "rewrite_hook", None)
+    getattr(hook, "_must_rewrite", set()).discard("streamlog")
+    getattr(hook, "_marked_for_rewrite_cache", {}).clear()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Apply `streamlog_env` before a conftest.py, or a plugin such as pytest-django, imports the application."""
+    _export_addresses(early_config)
+
+
+def _export_addresses(config: pytest.Config) -> None:
+    if not config.getini("streamlog_env") or EXPORTED in config.stash:
+        return
+    from streamlog.client.cluster.addresses import variables_for
+    from streamlog.errors import StreamlogError
+    from streamlog.testing.shared_clusters import shared_cluster
+
+    stack = ExitStack()
+    config.add_cleanup(stack.close)
+    try:
+        shared = config.stash[EXPORTED] = stack.enter_context(shared_cluster(_options(config), 0))
+        variables = variables_for(shared, config.getini("streamlog_env"), "streamlog_env")
+    except StreamlogError as error:
+        raise pytest.UsageError(f"cannot start the cluster for streamlog_env: {error}") from error
+    environment = stack.enter_context(pytest.MonkeyPatch.context())
+    for name, value in variables.items():
+        environment.setenv(name, value)
+
+
+def _options(config: pytest.Config, node: Any = None) -> dict[str, Any]:
+    """Return the options of `streamlog_options`, and those of a node's markers, which take precedence."""
+    from streamlog.testing.fixtures import configured_options, marked_options
+
+    marked = {} if node is None else marked_options(node)
+    return {**configured_options(config.getini("streamlog_options")), **marked}
+
+
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", MARKER)
     if config.option.streamlog_seed is None:
@@ -60,6 +121,13 @@ def pytest_configure(config: pytest.Config) -> None:
         raise pytest.UsageError(
             "--streamlog-real cannot run tests in parallel, because they share one Kafka cluster; use -n 0"
         )
+    _export_addresses(config)  # a conftest.py may have loaded this plugin
+    if EXPORTED in config.stash:  # a pytest-xdist worker learns the seed only now
+        from streamlog.client.cluster.internals import runtime_of
+        from streamlog.testing.fixtures import seed_of
+
+        random: Any = runtime_of(config.stash[EXPORTED].cluster).random
+        random.seed(seed_of(config.option.streamlog_seed, ""))
 
 
 @pytest.hookimpl(optionalhook=True)
@@ -94,16 +162,49 @@ def streamlog_seed(request: pytest.FixtureRequest) -> int:
     return seed_of(request.config.option.streamlog_seed, request.node.nodeid)
 
 
+def _shared_of(item: Any) -> SharedCluster | None:
+    """Return the shared cluster that a test uses, or None if it has its own. The narrowest scope counts."""
+    names = set(getattr(item, "fixturenames", ()))
+    if "streamlog_cluster" in names:
+        return None
+    opened = item.config.stash.get(SHARED, {})
+    for shared, users in (opened[name] for name in SHARED_FIXTURES if name in opened):
+        if names & users:
+            return shared
+    return item.config.stash.get(EXPORTED, None)
+
+
+def _warn_of_other_clusters(request: pytest.FixtureRequest, shared: SharedCluster | None, part: str) -> None:
+    """Warn if a test names a cluster that `streamlog_faults` or `streamlog_clock` does not act on."""
+    parameters = inspect.signature(request.function).parameters if request.function else ()
+    for name, (other, _) in request.config.stash.get(SHARED, {}).items():
+        if other is not shared and name in parameters and request.fixturename in parameters:
+            message = (
+                f"this test uses several clusters, and {request.fixturename} acts only on the one with the "
+                f"narrowest scope; for {name}, use {name}.{part}"
+            )
+            request.node.warn(pytest.PytestWarning(message))
+
+
 @pytest.fixture
-def streamlog_clock(request: pytest.FixtureRequest) -> MovingClock:
-    """Return the clock of `streamlog_cluster`. Call `advance(seconds)` on it to skip ahead in time."""
-    if _kafka_servers(request):
+def streamlog_clock(request: pytest.FixtureRequest) -> Iterator[MovingClock]:
+    """Provide the clock of the test's cluster. Call `advance(seconds)` on it to skip ahead in time.
+
+    The wall-clock time of a shared cluster is set back after the test.
+    """
+    from streamlog.testing.moving_clock import MovingClock, restoring_wall_time
+
+    shared = _shared_of(request.node)
+    _warn_of_other_clusters(request, shared, "clock")
+    if shared is not None:
+        with restoring_wall_time(shared.clock):
+            yield shared.clock
+    elif _kafka_servers(request):
         from streamlog.testing.real_kafka import KafkaClock
 
-        return KafkaClock()
-    from streamlog.testing import MovingClock
-
-    return MovingClock()
+        yield KafkaClock()
+    else:
+        yield MovingClock()
 
 
 @pytest.fixture
@@ -115,9 +216,10 @@ def streamlog_cluster(
     The test fails if it leaves a consumer or another cluster open, or a thread running. Pass `leaks=False` to
     the marker to turn this check off.
     """
-    from streamlog.testing.fixtures import Leaks, fresh_cluster, marked_options
+    from streamlog.testing.fixtures import fresh_cluster
+    from streamlog.testing.leaks import Leaks
 
-    options = marked_options(request.node)
+    options = _options(request.config, request.node)
     leaks = Leaks()
     servers = _kafka_servers(request)
     if servers:
@@ -129,10 +231,10 @@ def streamlog_cluster(
     with opening as cluster:
         yield cluster
         checks_leaks = options.get("leaks", True) and not request.node.stash.get(HAS_FAILED, False)
-        found = leaks.found(cluster) if checks_leaks else []
-    if found:
+        leaked = leaks.found(cluster) if checks_leaks else []
+    if leaked:
         pytest.fail(
-            f"{request.node.name} leaked resources:\n" + "\n".join(f"  {line}" for line in found),
+            f"{request.node.name} leaked resources:\n" + "\n".join(f"  {line}" for line in leaked),
             pytrace=False,
         )
 
@@ -143,21 +245,17 @@ def streamlog_topic(request: pytest.FixtureRequest, streamlog_cluster: Cluster) 
 
     The topic has one partition by default. Use `@pytest.mark.streamlog(num_partitions=4)` for more.
     """
-    from streamlog.testing.fixtures import marked_options, topic_name
+    from streamlog.testing.fixtures import topic_name
 
-    partitions = marked_options(request.node).get("num_partitions", 1)
+    partitions = _options(request.config, request.node).get("num_partitions", 1)
     return streamlog_cluster.create_topic(topic_name(request.node.name), partitions)
 
 
 @pytest.fixture
-def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Iterator[str]:
-    """Provide the `bootstrap.servers` address of `streamlog_cluster` for any Kafka client on this machine."""
-    servers = _kafka_servers(request)
-    if servers:
-        yield servers
-        return
-    with streamlog_cluster.listen() as listener:
-        yield listener.bootstrap_servers
+def kafka_bootstrap(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> str:
+    """Return the `bootstrap.servers` address of `streamlog_cluster` for any Kafka client on this machine."""
+    # The listener closes with the cluster, after the leak check has seen which clients are still connected.
+    return _kafka_servers(request) or streamlog_cluster.listen().bootstrap_servers
 
 
 @pytest.fixture
@@ -170,40 +268,75 @@ def schema_registry_url(request: pytest.FixtureRequest, streamlog_cluster: Clust
 
 
 @pytest.fixture(scope="module")
-def streamlog_module(request: pytest.FixtureRequest) -> Iterator[SharedCluster]:
+def streamlog_module(request: pytest.FixtureRequest) -> SharedCluster:
     """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to all tests of a module.
 
-    The cluster gets the options of `pytestmark = pytest.mark.streamlog(...)`.
+    The cluster gets the options of `pytestmark = pytest.mark.streamlog(...)`. Call `reset()` to empty it.
     """
-    from streamlog.testing.fixtures import shared_cluster
-
-    with shared_cluster(request.node, request.config.option.streamlog_seed) as shared:
-        yield shared
+    return _share(request, None)
 
 
 @pytest.fixture(scope="session")
-def streamlog_session(request: pytest.FixtureRequest) -> Iterator[SharedCluster]:
-    """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to the whole test run."""
-    from streamlog.testing.fixtures import shared_cluster
+def streamlog_session(request: pytest.FixtureRequest) -> SharedCluster:
+    """Provide one `cluster`, with its `kafka_bootstrap` and `schema_registry_url`, to the whole test run.
 
-    with shared_cluster(request.node, request.config.option.streamlog_seed) as shared:
-        yield shared
+    The cluster gets the options of the pytest option `streamlog_options`. Call `reset()` to empty it.
+    """
+    return _share(request, request.config.stash.get(EXPORTED, None))
+
+
+def _share(request: Any, shared: SharedCluster | None) -> SharedCluster:
+    """Register the cluster of a fixture until its scope ends. Open it, unless it is given."""
+    from streamlog.testing.fixtures import seed_of
+    from streamlog.testing.shared_clusters import shared_cluster
+
+    config, name, stack = request.config, request.fixturename, ExitStack()
+    request.addfinalizer(stack.close)
+    if shared is None:
+        seed = seed_of(config.option.streamlog_seed, request.node.nodeid)
+        shared = stack.enter_context(shared_cluster(_options(config, request.node), seed))
+    # No test lists this fixture if another one has requested it with getfixturevalue().
+    users = {name, getattr(getattr(request, "_parent_request", None), "fixturename", name)}
+    config.stash.setdefault(SHARED, {})[name] = shared, users
+    stack.callback(config.stash[SHARED].pop, name)
+    return shared
+
+
+def pytest_runtest_call(item: pytest.Item) -> None:
+    """Warn if a test's markers have options that its shared cluster was not opened with."""
+    if item.get_closest_marker("streamlog") is None or (shared := _shared_of(item)) is None:
+        return
+    names = [*getattr(item, "fixturenames", ()), *(marker.name for marker in item.own_markers)]
+    if not any(name.startswith("streamlog") for name in names):
+        return  # the module's marker may be meant for its other tests
+    options = _options(item.config, item)
+    if ignored := [name for name in options if name != "leaks" and shared.options.get(name) != options[name]]:
+        message = (
+            f"@pytest.mark.streamlog cannot set {', '.join(ignored)} for a shared cluster; use the pytest option "
+            "streamlog_options, or for streamlog_module the module's pytestmark"
+        )
+        item.warn(pytest.PytestWarning(message))
 
 
 @pytest.fixture
-def streamlog_faults(request: pytest.FixtureRequest, streamlog_cluster: Cluster) -> Iterator[Faults]:
-    """Provide fault injection for the clients of `streamlog_cluster`: `fail_next`, `drop_next`, `delay`.
+def streamlog_faults(request: pytest.FixtureRequest) -> Iterator[Faults]:
+    """Provide fault injection for the clients of the test's cluster: `fail_next`, `drop_next`, `delay`.
 
-    A fault that has not matched any request by the end of the test causes a warning.
+    The faults end with the test. One that has not matched any request by then causes a warning.
     """
     if _kafka_servers(request):
         pytest.skip("cannot inject faults into a real Kafka cluster")
     from streamlog.testing import Faults
     from streamlog.testing.fixtures import unused_fault_warnings
 
-    faults = Faults(streamlog_cluster)
+    shared = _shared_of(request.node)
+    _warn_of_other_clusters(request, shared, "faults")
+    cluster = request.getfixturevalue("streamlog_cluster") if shared is None else shared.cluster
+    faults = Faults(cluster) if shared is None else shared.faults
     yield faults
-    for message in unused_fault_warnings(faults, streamlog_cluster):
+    messages = list(unused_fault_warnings(faults, cluster))
+    faults.clear()
+    for message in messages:
         request.node.warn(pytest.PytestWarning(message))
 
 
@@ -267,8 +400,11 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
     """Add the named warnings to a report, and the cluster's state and the seed if the test has failed."""
     report = yield
     _add_warnings(report, item.config.option.streamlog_strict)
-    cluster = getattr(item, "funcargs", {}).get("streamlog_cluster")
-    if cluster is not None and report.when == "call" and report.failed:
+    if report.when != "call" or not report.failed:
+        return report
+    shared = _shared_of(item)
+    cluster = getattr(item, "funcargs", {}).get("streamlog_cluster") if shared is None else shared.cluster
+    if cluster is not None:
         from streamlog.testing.fixtures import describe_state
 
         item.stash[HAS_FAILED] = True

@@ -1,6 +1,6 @@
-"""The implementation of the `pytest_streamlog` fixtures: a fresh cluster per test, and leak detection.
+"""The implementation of the `pytest_streamlog` fixtures: a fresh cluster per test, and reports about it.
 
-    marker options --> open(":memory:") --> the test --> fail if anything is left open --> close
+    options --> open(":memory:") --> the test --> fail if anything is left open (`leaks`) --> close
 
 The plugin is a separate top-level module, so that a run without these fixtures does not import streamlog.
 """
@@ -8,50 +8,35 @@ The plugin is a separate top-level module, so that a run without these fixtures 
 from __future__ import annotations
 
 import re
-import sys
-import threading
-import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
-from functools import cached_property
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Any, Final
 from zlib import crc32
 
+import msgspec
+
 from streamlog.backends.local.admin import brokers_of
 from streamlog.backends.local.opening import open_cluster
-from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.client.cluster.cluster import Cluster
-from streamlog.client.cluster.internals import closed_with
-from streamlog.client.cluster.queue_reports import COUNTS, queue_names, queue_reports
-from streamlog.client.cluster.registry import registry
 from streamlog.client.cluster.schemas import remote_registry, with_registry
-from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.queues.share_consumer import ShareConsumer
-from streamlog.errors import ConfigError, StreamlogError, UnsupportedOperationError
+from streamlog.errors import ConfigError, StreamlogError
 from streamlog.errors.wording import closest, plural
-from streamlog.runtime import current_frames
+from streamlog.testing.leaks import QUEUES_MS, all_brokers_running
 from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
-    from types import FrameType
-
-    from streamlog.client.groups.consumer_group import ConsumerGroup, GroupMember
+    from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.testing.moving_clock import MovingClock
     from streamlog.testing.request_faults import Faults
 
-THREAD_EXIT_S: Final = 1.0
-"""Time to wait for a thread to exit before reporting it as leaked."""
-DISCONNECT_POLLS: Final = 100
-DISCONNECT_POLL_S: Final = 0.01
 NAME_CHARACTERS_MAX: Final = 100
-QUEUES_MS: Final = 2_000
 RECORDS_SHOWN: Final = 3
 PARTITIONS_SHOWN: Final = 16
 
 
 @contextmanager
 def fresh_cluster(options: dict[str, Any], clock: MovingClock, seed: int) -> Iterator[Cluster]:
-    """Open an in-memory cluster for one test, with the options of its marker."""
+    """Open an in-memory cluster for tests, with the options of their markers."""
     given = {"sync": "off", **options}
     given.pop("leaks", None)
     cluster = open_cluster(":memory:", runtime=clock.runtime(seed), **given)
@@ -74,34 +59,24 @@ def served_registry(cluster: Cluster, is_on_kafka: bool) -> Iterator[str]:
         yield url
 
 
-class SharedCluster:
-    """An in-memory cluster for several tests. Its servers start on first use, and stop when it is closed.
-
-    Attributes:
-        cluster: The cluster.
-    """
-
-    def __init__(self, cluster: Cluster) -> None:
-        self.cluster = cluster
-
-    @cached_property
-    def kafka_bootstrap(self) -> str:
-        """The `bootstrap.servers` address for Kafka clients."""
-        return self.cluster.listen().bootstrap_servers
-
-    @cached_property
-    def schema_registry_url(self) -> str:
-        """The URL of the schema registry."""
-        return self.cluster.schemas.listen(port=0).url
-
-
-@contextmanager
-def shared_cluster(node: Any, seed: int) -> Iterator[SharedCluster]:
-    """Open the cluster of a module or a session, with the options of its markers."""
-    from streamlog.testing.moving_clock import MovingClock
-
-    with fresh_cluster(marked_options(node), MovingClock(), seed_of(seed, node.nodeid)) as cluster:
-        yield SharedCluster(cluster)
+def configured_options(entries: Iterable[str]) -> dict[str, Any]:
+    """Parse the `name=value` entries of the pytest option `streamlog_options`. Raises ConfigError."""
+    options: dict[str, Any] = {}
+    for entry in entries:
+        name, _, text = entry.partition("=")
+        if not name or not text:
+            raise ConfigError(
+                f"invalid streamlog_options {entry!r}: expected name=value without spaces, as in brokers=3",
+                option="streamlog_options",
+                value=entry,
+                allowed="name=value",
+            )
+        name = "auto_create_topics" if name == "auto.create.topics.enable" else name.replace(".", "_")
+        try:
+            options[name] = msgspec.json.decode(text.lower() if text in ("True", "False") else text)
+        except msgspec.DecodeError:
+            options[name] = text
+    return options
 
 
 def marked_options(node: Any) -> dict[str, Any]:
@@ -148,132 +123,13 @@ def unused_fault_warnings(faults: Faults, cluster: Cluster) -> Iterator[str]:
         yield message
 
 
-# -- leak detection ------------------------------------------------------------------------------------------
-
-
-class Leaks:
-    """A record of the threads and clusters that exist before a test, used to find leaks after it."""
-
-    def __init__(self) -> None:
-        self._threads = set(threading.enumerate())
-        self._clusters = set(_open_handles())
-
-    def found(self, cluster: Cluster) -> list[str]:
-        """Return a line for each consumer, cluster and thread that the test should have closed."""
-        unclosed = [
-            repr(consumer)
-            for consumer in cluster._consumers
-            if not (engine_of(consumer).is_dropped or engine_of(consumer).is_internal)
-        ]
-        unclosed += cluster._consumers.never_closed
-        unclosed += [repr(owner) for owner in closed_with(cluster) if isinstance(owner, ShareConsumer)]
-        lines = [
-            f"unclosed consumer: {consumer}; use a `with` block or call close()" for consumer in unclosed
-        ]
-        lines += [
-            f"consumer of client {member.client_id!r} is still in its group as {member.member_id}; close it"
-            for group, member in _members(cluster)
-            if not member.client_id.startswith("streamlog") and not _is_closed_static(cluster, group, member)
-        ]
-        lines += _share_clients(cluster)
-        others = [
-            handle for handle in _open_handles() if handle not in self._clusters and handle is not cluster
-        ]
-        lines += [f"unclosed cluster: {handle!r}; use a `with` block or call close()" for handle in others]
-        for thread in set(threading.enumerate()) - self._threads:
-            if thread is not threading.current_thread() and _runs_user_code(thread):
-                thread.join(THREAD_EXIT_S)
-                if thread.is_alive():
-                    lines.append(
-                        f"thread {thread.name!r} is still running{_location(thread)}; stop and join it"
-                    )
-        return lines
-
-
-def _open_handles() -> list[Cluster]:
-    return [handle for opened in list(registry.clusters.values()) for handle in opened.handles]
-
-
-def _all_brokers_running(cluster: Cluster) -> bool:
-    """Return whether all brokers are running. If not, a request could block on one that is down."""
-    return all(broker.state == "running" for broker in cluster.brokers)
-
-
-def _members(cluster: Cluster) -> list[tuple[str, GroupMember]]:
-    try:
-        if not _all_brokers_running(cluster):
-            return []
-        return [
-            (name, member) for name in cluster.groups for member in cluster.consumer_group(name).members()
-        ]
-    except StreamlogError:
-        return []  # the members cannot be determined
-
-
-def _share_clients(cluster: Cluster) -> Iterator[str]:
-    """Yield a line for each Kafka client that is still in a share group."""
-    with suppress(StreamlogError):  # the members cannot be determined
-        groups = LocalShareGroups(brokers_of(cluster))
-        for name in queue_names(cluster, QUEUES_MS) if _all_brokers_running(cluster) else ():
-            yield from (
-                f"consumer of client {member.client_id!r} is still in share group {name!r}; close it"
-                for member in groups.describe(name).members.values()
-                if not member.incarnation
-            )
-
-
-def _is_closed_static(cluster: Cluster, group: str, member: GroupMember) -> bool:
-    """Return whether a static member has disconnected. It stays in its group when it is closed (KIP-345)."""
-    if member.group_instance_id is None:
-        return False
-    try:
-        listeners = list(brokers_of(cluster).listeners)
-    except UnsupportedOperationError:
-        return True  # the connections of a remote cluster are unknown
-    clients = [listener.readers.members(group).get(member.member_id) for listener in listeners]
-    for _ in range(DISCONNECT_POLLS):  # the listener may not have noticed yet
-        if all(client is None or client.connection.closed for client in clients):
-            return True
-        time.sleep(DISCONNECT_POLL_S)
-    return False
-
-
-def _frames(thread: threading.Thread) -> Iterator[FrameType]:
-    frame = current_frames().get(thread.ident or 0)
-    while frame is not None:
-        yield frame
-        frame = frame.f_back
-
-
-def _is_user_code(path: str) -> bool:
-    installed = (
-        "site-packages",
-        "dist-packages",
-        f"python{sys.version_info[0]}.{sys.version_info[1]}/",
-        "<frozen",
-    )
-    return not any(part in path for part in installed)
-
-
-def _runs_user_code(thread: threading.Thread) -> bool:
-    """Return whether a thread runs user code. Idle threads of pools and other libraries are not leaks."""
-    if thread.name.startswith("streamlog-"):
-        return False  # it exits when its cluster is closed
-    return any(_is_user_code(frame.f_code.co_filename) for frame in _frames(thread))
-
-
-def _location(thread: threading.Thread) -> str:
-    for frame in _frames(thread):
-        if _is_user_code(frame.f_code.co_filename) and "/streamlog/" not in frame.f_code.co_filename:
-            return f" in {frame.f_code.co_name} at {frame.f_code.co_filename}:{frame.f_lineno}"
-    return ""
-
-
 # -- failure reports -----------------------------------------------------------------------------------------
 
 
 def describe_state(cluster: Cluster) -> str:
     """Describe the topics, their last records and each group's progress for a failed test's report."""
+    from streamlog.client.cluster.queue_reports import COUNTS, queue_names, queue_reports
+
     lines = []
     try:
         with observing():
@@ -285,7 +141,7 @@ def describe_state(cluster: Cluster) -> str:
                     start = max(partition.log_start_offset, partition.high_watermark - RECORDS_SHOWN)
                     records = partition.read(start, RECORDS_SHOWN) if start < partition.high_watermark else []
                     lines += [f"  {record}" for record in records]
-            if not _all_brokers_running(cluster):
+            if not all_brokers_running(cluster):
                 lines.append(f"groups are not shown because not all brokers are running: {cluster.brokers}")
                 return "\n".join(lines)
             for name in cluster.groups:

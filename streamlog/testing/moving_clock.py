@@ -10,6 +10,8 @@ sleeps, and do not expire the members whose deadlines passed during the jump.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from streamlog.client.scheduling.mover import wake_movers
@@ -127,6 +129,16 @@ class MovingRuntime(ThreadedRuntime):
 
     def detach(self, cluster: object) -> None:
         self._moving.clusters = [other for other in self._moving.clusters if other is not cluster]
+
+
+@contextmanager
+def restoring_wall_time(clock: MovingClock) -> Iterator[None]:
+    """Undo a block's changes to the wall-clock time. Otherwise the records of later tests would look old."""
+    ahead_ns = clock._ahead_ns + clock._wall_ahead_ns
+    try:
+        yield
+    finally:
+        clock._wall_ahead_ns = ahead_ns - clock._ahead_ns
 
 
 def _wake(cluster: Any) -> None:

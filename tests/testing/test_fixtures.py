@@ -15,13 +15,13 @@ import pytest_streamlog
 import streamlog
 from streamlog.testing import Faults, MovingClock
 from streamlog.testing.fixtures import (
-    Leaks,
     describe_state,
     fresh_cluster,
     marked_options,
     seed_of,
     topic_name,
 )
+from streamlog.testing.leaks import Leaks
 from tests.testing.conftest import Run
 from tests.wire.wire_client import WireClient, batch, fetch, produce
 
@@ -104,16 +104,17 @@ def test_leaked_resources_fail_the_test(run: Run) -> None:
             left.append(streamlog.open(":memory:", sync="off"))
             left.append(threading.Thread(target=lambda: stop.wait(60), name="worker"))
             left[-1].start()
-            with WireClient(kafka_bootstrap) as client:
-                client.call("FindCoordinator", 3, key="billing", key_type=0)
-                client.call("JoinGroup", 3, group_id="billing", session_timeout_ms=10_000, rebalance_timeout_ms=10_000,
-                            protocol_type="consumer", protocols=[{"name": "range", "metadata": b""}])
+            left.append(client := WireClient(kafka_bootstrap))
+            client.call("FindCoordinator", 3, key="billing", key_type=0)
+            client.call("JoinGroup", 3, group_id="billing", session_timeout_ms=10_000, rebalance_timeout_ms=10_000,
+                        protocol_type="consumer", protocols=[{"name": "range", "metadata": b""}])
 
         @pytest.mark.streamlog(leaks=False)
         def test_leaks_allowed(streamlog_cluster):
             stop.set()
             left[1].close()
             left[2].join()
+            left[3].__exit__()
             left.append(streamlog_cluster.consumer())
 
         def test_clean(streamlog_cluster):

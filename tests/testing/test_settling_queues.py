@@ -12,7 +12,8 @@ import pytest
 from streamlog import Cluster, connect, errors
 from streamlog.backends.local.share_groups import LocalShareGroups
 from streamlog.testing import Faults, NotSettledError, settle
-from streamlog.testing.fixtures import Leaks, describe_state
+from streamlog.testing.fixtures import describe_state
+from streamlog.testing.leaks import Leaks
 from tests.waiting import until
 
 

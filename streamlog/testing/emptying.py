@@ -1,0 +1,118 @@
+"""Empty a cluster that several tests share."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from msgspec.structs import replace
+
+from streamlog.backends.local.admin import brokers_of
+from streamlog.client.cluster.internals import stop_queries
+from streamlog.client.cluster.schemas import TOPIC as SCHEMAS_TOPIC
+from streamlog.cluster.share_groups import call
+from streamlog.core.cluster.cluster_image import FLOW_TOPIC
+from streamlog.core.share.share_events import ShareGroupHeartbeat
+from streamlog.errors import GroupIdNotFoundError, IllegalStateError
+from streamlog.testing.group_faults import remove_members
+from streamlog.testing.leaks import DISCONNECT_POLLS, has_disconnected, has_left_queue, share_members
+from streamlog.testing.observing import observing
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.cluster.topic import Topic
+
+RETIRED_SUBJECT: Final = "_streamlog_reset"
+"""The soft-deleted subject under which the schemas of earlier tests keep their ids."""
+SQL_TOPIC: Final = "_sql"
+LEAVE_EPOCH: Final = -1
+SERVICE_POLLS: Final = 3
+"""With `keep_topics`, clients are expected to stay connected, so each one delays the reset only briefly."""
+
+
+def empty(cluster: Cluster, keeps_topics: bool) -> None:
+    """Implement `SharedCluster.reset`."""
+    with observing():
+        if SQL_TOPIC in cluster.topics:
+            _delete_sql(cluster)
+        in_use = _groups_in_use(cluster, SERVICE_POLLS if keeps_topics else DISCONNECT_POLLS)
+        if in_use and not keeps_topics:
+            raise IllegalStateError(
+                f"cannot delete the topics, because group {in_use[0]!r} still has a consumer; close it, or "
+                "call reset(keep_topics=True) to leave it running"
+            )
+        groups: list[Any] = [*map(cluster.consumer_group, cluster.groups)]
+        for group in [*groups, *map(cluster.share_group, cluster.share_groups)]:
+            if group.group_id not in in_use:
+                with suppress(GroupIdNotFoundError):  # it had members, but no offsets
+                    group.delete()
+        for topic in [cluster.topic(name) for name in cluster.topics if name != SCHEMAS_TOPIC]:
+            if keeps_topics:
+                _delete_records(topic)
+            else:
+                topic.delete()
+        if not keeps_topics and FLOW_TOPIC in brokers_of(cluster).topics:
+            cluster.delete_topic(FLOW_TOPIC)
+        if not keeps_topics and SCHEMAS_TOPIC in cluster.topics:
+            _delete_subjects(cluster)
+
+
+def _delete_sql(cluster: Cluster) -> None:
+    """Stop the queries, and delete their state and all definitions."""
+    context = cast(Any, cluster.sql)._context
+    stop_queries(cluster)
+    for entry in context.catalogue.entries().values():
+        if entry.query:
+            context.planner.reset(entry)
+    cluster.delete_topic(SQL_TOPIC)
+    cluster._sql = None
+
+
+def _groups_in_use(cluster: Cluster, polls: int) -> list[str]:
+    """Remove the members whose clients have disconnected, and return the groups that have others."""
+    in_use = []
+    brokers = brokers_of(cluster)
+    for name in cluster.groups:
+        for member in cluster.consumer_group(name).members():
+            if has_disconnected(cluster, name, member, polls):
+                remove_members(cluster, name, [member])
+            else:
+                in_use.append(name)
+    for name, member_id, share_member in share_members(cluster):
+        if not share_member.incarnation and has_left_queue(cluster, name, member_id, polls):
+            call(brokers, name, ShareGroupHeartbeat(member_id, LEAVE_EPOCH))
+        else:
+            in_use.append(name)
+    return in_use
+
+
+def _delete_records(topic: Topic) -> None:
+    policy = topic.config["cleanup.policy"]
+    if "delete" not in policy:  # as in Kafka, such a topic rejects the request
+        topic.alter_config(cleanup_policy="compact,delete")
+    for partition in topic:
+        partition.delete_records(-1)
+    if "delete" not in policy:
+        topic.alter_config(cleanup_policy=policy)
+
+
+def _delete_subjects(cluster: Cluster) -> None:
+    """Delete all subjects and settings. An id stays readable, because a client may have cached it."""
+    from streamlog.schemas import state as records
+
+    def changes(state: records.State) -> tuple[None, list[records.Change]]:
+        subjects = [versions for name, versions in state.subjects.items() if name != RETIRED_SUBJECT]
+        schemas = [schema for versions in subjects for schema in versions.values()]
+        retired = [
+            replace(schema, subject=RETIRED_SUBJECT, version=schema.id, deleted=True)
+            for schema in schemas
+            if not schema.references
+        ]
+        return None, [
+            *map(records.stored, retired),
+            *records.removed(schemas),
+            *(records.level_set(subject, None) for subject in state.levels),
+            *(records.mode_set(subject, None) for subject in state.modes),
+        ]
+
+    cast(Any, cluster.schemas).log.change(changes)

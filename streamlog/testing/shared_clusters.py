@@ -1,0 +1,63 @@
+"""`SharedCluster`, the value of the fixtures `streamlog_module` and `streamlog_session`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from streamlog.client.cluster.addresses import Addresses
+from streamlog.testing.fixtures import fresh_cluster
+from streamlog.testing.moving_clock import MovingClock
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.testing.request_faults import Faults
+
+
+class SharedCluster(Addresses):
+    """An in-memory cluster for several tests, with a `kafka_bootstrap` and a `schema_registry_url`.
+
+    Attributes:
+        cluster: The cluster.
+        clock: Its clock.
+        options: The options that it was opened with.
+    """
+
+    def __init__(self, cluster: Cluster, clock: MovingClock, options: dict[str, Any]) -> None:
+        super().__init__(cluster)
+        self.clock, self.options = clock, options
+
+    @cached_property
+    def faults(self) -> Faults:
+        """Fault injection for its clients."""
+        from streamlog.testing.request_faults import Faults
+
+        return Faults(self.cluster)
+
+    def reset(self, *, keep_topics: bool = False) -> None:
+        """Delete all topics, groups, job queues, SQL definitions, schemas and request faults.
+
+        The addresses remain valid. So do the ids of schemas, which serializers cache.
+
+        Args:
+            keep_topics: Delete the records instead of the topics, and keep the schemas and the groups that have
+                members. Use this while a service is running.
+
+        Raises:
+            IllegalStateError: A consumer is still in its group, and `keep_topics` is false.
+        """
+        from streamlog.testing.emptying import empty
+
+        with suppress(KeyError):
+            vars(self)["faults"].clear()
+        empty(self.cluster, keep_topics)
+
+
+@contextmanager
+def shared_cluster(options: dict[str, Any], seed: int) -> Iterator[SharedCluster]:
+    """Open the cluster of a module or a session."""
+    clock = MovingClock()
+    with fresh_cluster(options, clock, seed) as cluster:
+        yield SharedCluster(cluster, clock, options)
