@@ -167,11 +167,19 @@ def _shared_of(item: Any) -> SharedCluster | None:
     names = set(getattr(item, "fixturenames", ()))
     if "streamlog_cluster" in names:
         return None
-    opened = item.config.stash.get(SHARED, {})
+    config: pytest.Config = item.config
+    opened = config.stash.get(SHARED, {})
     for shared, users in (opened[name] for name in SHARED_FIXTURES if name in opened):
         if names & users:
             return shared
-    return item.config.stash.get(EXPORTED, None)
+    return config.stash.get(EXPORTED, None)
+
+
+def _has_own_cluster(config: pytest.Config) -> bool:
+    """Return whether a cluster is open that is not one of the shared ones."""
+    from streamlog.testing.leaks import open_handles
+
+    return bool({*open_handles()} - {shared.cluster for shared, _ in config.stash.get(SHARED, {}).values()})
 
 
 def _warn_of_other_clusters(request: pytest.FixtureRequest, shared: SharedCluster | None, part: str) -> None:
@@ -331,6 +339,16 @@ def streamlog_faults(request: pytest.FixtureRequest) -> Iterator[Faults]:
 
     shared = _shared_of(request.node)
     _warn_of_other_clusters(request, shared, "faults")
+    if (
+        shared is None
+        and "streamlog_cluster" not in request.fixturenames
+        and _has_own_cluster(request.config)
+    ):
+        message = (
+            "streamlog_faults acts on streamlog_cluster, which this test does not request; for a cluster that "
+            "you have opened, use streamlog.testing.Faults(cluster)"
+        )
+        request.node.warn(pytest.PytestWarning(message))
     cluster = request.getfixturevalue("streamlog_cluster") if shared is None else shared.cluster
     faults = Faults(cluster) if shared is None else shared.faults
     yield faults

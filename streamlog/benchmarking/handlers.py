@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -23,6 +22,7 @@ from streamlog.streams.rows.formats import format_of
 from streamlog.streams.rows.step_names import lambda_name
 
 if TYPE_CHECKING:
+    from asyncio import AbstractEventLoop
     from pathlib import Path
 
     from streamlog.client.cluster.cluster import Cluster
@@ -45,7 +45,7 @@ class Handler(Pipeline):
         self._options: dict[str, Any] = {**options, "isolation_level": "read_committed", "stop_at_end": False}
         self._group: Any = None
         """The group of the current trial, with the handler's API: blocking or asyncio."""
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self._loop: AbstractEventLoop | None = None
         """One loop for all trials, because a handler's sessions and locks are bound to the first that uses them."""
 
     def start(self, cluster: Cluster, directory: Path, stack: ExitStack, timeout: float) -> None:
@@ -54,6 +54,8 @@ class Handler(Pipeline):
         try:
             check_blocking(self._handler)
         except ConfigError:
+            import asyncio
+
             loop = self._loop = self._loop or asyncio.new_event_loop()
             run = partial(loop.run_until_complete, self._run_async(cluster))
         self._threads = [stack.enter_context(Background("the handler", run, self._stop, timeout))]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from streamlog.benchmarking.omissions import SetupCounts
 from streamlog.benchmarking.pipelines import Pipeline, holding_notes, stages_of
@@ -12,6 +12,7 @@ from streamlog.errors import BenchmarkError, ConfigError, SqlError
 from streamlog.sql import syntax
 from streamlog.sql.parsing.parser import parse_parts
 from streamlog.sql.persistent.planner import sources_of
+from streamlog.sql.session import context_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -19,7 +20,6 @@ if TYPE_CHECKING:
     from streamlog.benchmarking.completion import Stage
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.report import Report
-    from streamlog.sql.context import Context
     from streamlog.sql.persistent.workers.worker import QueryWorker
 
 RESULT: Final = "benchmark_result"
@@ -59,7 +59,7 @@ class Queries(Pipeline):
             except SqlError:  # the result is a table, or else this raises the same error
                 cluster.sql(f"CREATE TABLE {RESULT} AS {self._select}")
             self.notes.append("the SELECT ran as a persistent query")
-        context: Context = cast(Any, cluster.sql)._context
+        context = context_of(cluster)
         entries = context.queries_behind(None)
         if all(self.topic not in context.planner.inputs(entry) for entry in entries):
             raise ConfigError(

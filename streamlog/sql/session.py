@@ -187,6 +187,13 @@ class Sql:
         self._context.workers.close()
 
 
+def context_of(cluster: Cluster) -> Context:
+    """Return the catalogue, the planner and the running queries of a cluster."""
+    session = cluster.sql
+    assert isinstance(session, Sql)
+    return session._context
+
+
 def _parameter(value: Any) -> Any:
     """Convert a value to the form that a column has for it, such as a UUID to a string, at any depth."""
     if type(value) in (str, int, float):

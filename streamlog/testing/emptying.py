@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from streamlog.backends.local.admin import brokers_of
 from streamlog.client.cluster.internals import stop_queries
 from streamlog.client.cluster.schemas import TOPIC as SCHEMAS_TOPIC
+from streamlog.client.cluster.sql import discard_session
 from streamlog.cluster.share_groups import call
 from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.core.share.share_events import ShareGroupHeartbeat
@@ -59,13 +60,15 @@ def empty(cluster: Cluster, keeps_topics: bool) -> None:
 
 def _delete_sql(cluster: Cluster) -> None:
     """Stop the queries, and delete their state and all definitions."""
-    context = cast(Any, cluster.sql)._context
+    from streamlog.sql.session import context_of
+
+    context = context_of(cluster)
     stop_queries(cluster)
     for entry in context.catalogue.entries().values():
         if entry.query:
             context.planner.reset(entry)
     cluster.delete_topic(SQL_TOPIC)
-    cluster._sql = None
+    discard_session(cluster)
 
 
 def _groups_in_use(cluster: Cluster, polls: int) -> list[str]:

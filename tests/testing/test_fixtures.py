@@ -156,7 +156,7 @@ def test_fault_that_was_never_triggered_warns(run: Run) -> None:
             with streamlog_cluster.producer() as producer, pytest.raises(ValueError):
                 producer.send("orders", b"one").result()
 
-        def test_cleared(streamlog_faults):
+        def test_cleared(streamlog_cluster, streamlog_faults):
             streamlog_faults.fail_next("Produce", 44)
             streamlog_faults.clear()
         """

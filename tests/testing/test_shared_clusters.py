@@ -88,6 +88,11 @@ def test_faults_and_clock_act_on_the_shared_cluster_for_one_test(run: Run, fixtu
     )
 
 
+def test_faults_warn_that_they_miss_a_cluster_of_the_users(run: Run, shared: SharedCluster) -> None:
+    result = run("def test_it(streamlog_faults): pass")
+    result.stdout.fnmatch_lines(["*use streamlog.testing.Faults(cluster)"])
+
+
 def test_addresses_and_options_apply_before_the_first_import(run: Run, pytester: pytest.Pytester) -> None:
     pytester.makeini(
         """

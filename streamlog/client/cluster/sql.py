@@ -101,3 +101,8 @@ class HasSql:
             with _first_use:  # threads must share one session, because it runs the queries
                 self._sql = self._sql or session
         return self._sql
+
+
+def discard_session(cluster: HasSql) -> None:
+    """Make the next use of `sql` start a new session. The current one must have been closed."""
+    cluster._sql = None
