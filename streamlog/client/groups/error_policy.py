@@ -3,11 +3,14 @@
 an attempt fails --> retry_delay_ms --> a delay: try again
                                     `-> None --> stops --> end the run
                                                        `-> on_error, the dead letter if any, the next record
+
+A handler steers the first decision by raising `Retry` or `Reject`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from datetime import timedelta
 from typing import Any, Final, NoReturn
 
 from streamlog.config.durations import duration_ms
@@ -19,10 +22,40 @@ from streamlog.record import Record
 BACKOFF: Final = 0.1
 """The default delay before the first retry, in seconds."""
 BACKOFF_MS_MAX: Final = 60_000
-"""The delay stops doubling at this value. A longer initial delay stays as it is."""
+"""The default of `max_backoff`. A longer initial delay stays as it is."""
 BACKOFF_SECONDS_LIMIT: Final = 86_400
+SECONDS_MAX: Final = 1_000 * 365 * 86_400
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a dead letter: enough for the largest record plus the error headers."""
+
+
+class Retry(Exception):
+    """Raise this in a handler to choose the delay before the next attempt.
+
+    The attempt counts as failed, so after the last one the record is given up as for any other exception.
+
+    Args:
+        reason: The message for the log and the dead letter.
+        after: The delay, as seconds, a `timedelta` or a string such as `"5m"`. It is not limited by
+            `max_backoff`, and a negative one means now. Defaults to the backoff.
+    """
+
+    __module__ = "streamlog"
+
+    def __init__(
+        self, reason: str = "the handler requested a retry", *, after: float | str | timedelta | None = None
+    ) -> None:
+        super().__init__(reason)
+        self.after_ms = None if after is None else max(0, round(1000 * seconds_of(after, "after")))
+
+
+class Reject(Exception):
+    """Raise this in a handler, with the reason, to give up on a record without further attempts.
+
+    `on_error` and `dead_letters` then apply as they do after the last attempt.
+    """
+
+    __module__ = "streamlog"
 
 
 class ErrorPolicy:
@@ -34,6 +67,7 @@ class ErrorPolicy:
         retries: int = 0,
         backoff: object = BACKOFF,
         dead_letters: str | None = None,
+        max_backoff: object = None,
         *,
         backoff_ms_max: int = BACKOFF_MS_MAX,
         retry_timeout_ms: int = -1,
@@ -50,6 +84,9 @@ class ErrorPolicy:
             validate_topic_name(dead_letters)
         self.on_error, self.retries, self.dead_letters = on_error, retries, dead_letters
         self._backoff_ms, self._backoff_ms_max = delay_ms_of(backoff, "backoff"), backoff_ms_max
+        if max_backoff is not None:
+            self._backoff_ms_max = delay_ms_of(max_backoff, "max_backoff")
+            self._backoff_ms = min(self._backoff_ms, self._backoff_ms_max)
         self._retry_timeout_ms, self._may_retry, self._may_skip = retry_timeout_ms, may_retry, may_skip
 
     def retry_delay_ms(
@@ -59,9 +96,13 @@ class ErrorPolicy:
 
         The first attempt failed `failing_ms` ago, and the receiver has asked for a delay of `requested_ms`.
         """
-        is_too_late = 0 <= self._retry_timeout_ms <= failing_ms + requested_ms
-        if attempts > self.retries or is_too_late or not self._may_retry(error):
+        chosen_ms = error.after_ms if isinstance(error, Retry) else None
+        is_too_late = 0 <= self._retry_timeout_ms <= failing_ms + (chosen_ms or requested_ms)
+        is_retriable = isinstance(error, Retry) or (not isinstance(error, Reject) and self._may_retry(error))
+        if attempts > self.retries or is_too_late or not is_retriable:
             return None
+        if chosen_ms is not None:
+            return chosen_ms
         doubled_ms = self._backoff_ms << min(attempts - 1, self._backoff_ms_max.bit_length())
         return max(self._backoff_ms, min(doubled_ms, self._backoff_ms_max), requested_ms)
 
@@ -85,6 +126,18 @@ def delay_ms_of(delay: object, option: str) -> int:
             reject_argument(option, delay, f"0 to {BACKOFF_SECONDS_LIMIT} seconds")
         return round(delay * 1000)
     return duration_ms(delay, option)
+
+
+def seconds_of(duration: object, option: str) -> float:
+    """Convert a duration that may be negative, given as seconds, a `timedelta` or a string."""
+    if isinstance(duration, str):
+        text = duration.strip()
+        duration = (-1 if text[:1] == "-" else 1) * duration_ms(text.removeprefix("-"), option) / 1000
+    seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not abs(seconds) < SECONDS_MAX:
+        allowed = 'seconds, a timedelta or a string such as "1h", of less than 1,000 years'
+        reject_argument(option, duration, allowed)
+    return seconds
 
 
 def reject_argument(option: str, value: object, allowed: str, hint: str = "") -> NoReturn:
