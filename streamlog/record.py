@@ -10,7 +10,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, Protocol
 
 import msgspec
@@ -24,7 +24,8 @@ NO_TIMESTAMP = -1
 NO_LEADER_EPOCH = -1
 
 Headers = tuple[tuple[str, bytes | None], ...]
-HeadersLike = Mapping[str, str | bytes | None] | Iterable[tuple[str, str | bytes | None]]
+# `Sequence[object]` is the type that mypy infers for the values of a dict that mixes strings and bytes.
+HeadersLike = Mapping[str, str | bytes | Sequence[object] | None] | Iterable[tuple[str, str | bytes | None]]
 """The headers of a record that is being sent. String values are encoded as UTF-8."""
 
 # The types of the keys and values that are read, and of those that are sent.

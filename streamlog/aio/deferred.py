@@ -22,6 +22,7 @@ from streamlog.record import Record, RecordMetadata
 if TYPE_CHECKING:
     from streamlog.aio.producer import Producer
     from streamlog.client.producing.outgoing import Outgoing
+    from streamlog.config.durations import Seconds
 
 PORTION_RECORDS_MAX: Final = 1000
 PORTION_BYTES_MAX: Final = 1024 * 1024
@@ -48,14 +49,14 @@ class DeferredSend:
         batching = self.batching
         return batching.done() and (batching.exception() is not None or batching.result().done())
 
-    def result(self, timeout: float | None = None) -> RecordMetadata:
+    def result(self, timeout: Seconds | None = None) -> RecordMetadata:
         """Return the result like `SendFuture.result`. In an event loop, `done()` must be true first."""
         if not self.batching.done():
             raise_would_block()
         self.is_reported = True
         return self.batching.result().result(timeout)
 
-    def exception(self, timeout: float | None = None) -> BaseException | None:
+    def exception(self, timeout: Seconds | None = None) -> BaseException | None:
         """Return the record's error, like `SendFuture.exception`."""
         if not self.batching.done():
             raise_would_block()

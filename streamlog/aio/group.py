@@ -17,10 +17,13 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from streamlog.aio.consumer import Consumer, calls_of
 from streamlog.aio.consumer_calls import Handler
 from streamlog.aio.waiting import Workers
+from streamlog.client import signatures
+from streamlog.client.groups.batches import BatchWorker
 from streamlog.client.groups.consumer_group import prepare_outputs, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.worker import GroupWorker, Run
 from streamlog.client.report import Report
+from streamlog.client.signatures import typed_as
 from streamlog.config import ConsumerConfig
 from streamlog.errors import (
     IllegalStateError,
@@ -29,7 +32,7 @@ from streamlog.record import K_co, Record, TopicPartition, V_co
 from streamlog.runtime.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
-    from datetime import timedelta
+    from datetime import datetime, timedelta
 
     from streamlog.aio.share_consumer import ShareConsumer
     from streamlog.client.groups.consumer_group import ConsumerGroup as BlockingGroup
@@ -76,6 +79,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         """The configuration of the group's consumers."""
         return self._blocking.config
 
+    @typed_as(signatures.aio_group_consumer)
     def consumer(
         self,
         *,
@@ -155,7 +159,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
 
     async def reset_offsets(
         self,
-        to: str | int | Mapping[TopicPartition, int] = "earliest",
+        to: str | int | datetime | Mapping[TopicPartition, int] = "earliest",
         *,
         topics: Iterable[str] | None = None,
         dry_run: bool = False,
@@ -163,9 +167,9 @@ class ConsumerGroup(Generic[K_co, V_co]):
         """Reset the group's committed offsets. The group must have no live members.
 
         Args:
-            to: `"earliest"`, `"latest"`, `"timestamp:MS"`, `"shift:N"` (relative to the committed offset),
-                one offset for all partitions, or a mapping from partitions to offsets. The results are
-                clamped to the range of the log.
+            to: `"earliest"`, `"latest"`, an aware `datetime`, `"timestamp:MS"`, `"shift:N"` (relative to the
+                committed offset), one offset for all partitions, or a mapping from partitions to offsets. The
+                results are clamped to the range of the log.
             topics: The topics to reset. Defaults to the group's topics and all topics that it has committed
                 offsets for.
             dry_run: Whether to compute the new offsets without committing them.
@@ -188,6 +192,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         """
         await self._workers.call(self._blocking.delete)
 
+    @typed_as(signatures.aio_group_run)
     async def run(
         self,
         handler: Callable[[Record], Any],
@@ -196,6 +201,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
         on_error: str | Callable[[Record, Exception], Any] = "raise",
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
+        max_backoff: float | str | timedelta | None = None,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
         **options: Any,
@@ -218,7 +224,8 @@ class ConsumerGroup(Generic[K_co, V_co]):
             retries: How many more times to call the handler for a record after it raises an exception. The
                 later records of its partition wait meanwhile.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
-                It doubles with each retry, up to one minute.
+                It doubles with each retry, up to `max_backoff`.
+            max_backoff: The longest delay. Defaults to one minute.
             dead_letters: A topic for the records that still fail or cannot be deserialized, after which the
                 run continues. It is created if necessary. Each dead letter has the original bytes, and
                 headers that describe the error. An `on_error` function is called first.
@@ -240,8 +247,40 @@ class ConsumerGroup(Generic[K_co, V_co]):
             await cluster.consumer_group("billing", ["orders"]).run(handle, workers=4)
             ```
         """
-        policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
-        run = TaskRun(self._blocking, handler, workers, policy)
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff)
+        return await self._start(TaskRun(self._blocking, handler, workers, policy), stop_at_end, options)
+
+    @typed_as(signatures.aio_group_run_batches)
+    async def run_batches(
+        self,
+        handler: Callable[[list[Record]], Any],
+        *,
+        workers: int = 1,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+        retries: int = 0,
+        backoff: float | str | timedelta = BACKOFF,
+        max_backoff: float | str | timedelta | None = None,
+        dead_letters: str | None = None,
+        stop_at_end: bool = False,
+        **options: Any,
+    ) -> Report:
+        """Call a handler with lists of records, like `streamlog.ConsumerGroup.run_batches()`.
+
+        `handler` and `on_error` may be coroutine functions. The run ends in the same ways as `run()`.
+
+        Returns:
+            The throughput and latency of the run.
+        """
+        run = TaskRun(
+            self._blocking,
+            handler,
+            workers,
+            ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff),
+        )
+        run.takes_batches = True
+        return await self._start(run, stop_at_end, options)
+
+    async def _start(self, run: TaskRun, stop_at_end: bool, options: Mapping[str, Any]) -> Report:
         if self._run is not None:
             raise IllegalStateError(f"group {self.group_id!r} is already running; call stop() first")
         async with task_ended_by_sigterm(run.stop):
@@ -250,6 +289,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
 
     async def _execute(self, run: TaskRun, options: Mapping[str, Any]) -> None:
         self._run, dead_letters = run, run.policy.dead_letters
+        worker = _TaskBatchWorker if run.takes_batches else _TaskGroupWorker
         try:
             with stoppable(run):
                 if dead_letters is not None:
@@ -258,7 +298,7 @@ class ConsumerGroup(Generic[K_co, V_co]):
                     )
                 await run.run(
                     [self.consumer(**own) for own in run.member_options(options)],
-                    lambda member: _TaskGroupWorker(run, member, self._workers).work(),
+                    lambda member: worker(run, member, self._workers).work(),
                 )
         finally:
             self._run = None
@@ -358,3 +398,7 @@ class _TaskGroupWorker(GroupWorker):
 
     async def _call(self, function: Callable[[], T]) -> T:
         return await self._threads.call(function)
+
+
+class _TaskBatchWorker(_TaskGroupWorker, BatchWorker):
+    """A worker of `run_batches` whose calls do not block the event loop."""

@@ -1,9 +1,9 @@
-"""Parse and format durations: `"10s"`, `timedelta(minutes=1)`, or milliseconds in a `*_ms` option."""
+"""Parse and format durations (`"10s"`, `timedelta(minutes=1)`, or milliseconds in a `*_ms` option) and times."""
 
 from __future__ import annotations
 
 import re
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Final
 
 from streamlog.errors import ConfigError
@@ -14,6 +14,8 @@ Duration = int | str | timedelta
 """A duration whose numbers have the unit in the option's name, such as `retention_ms`."""
 
 _UNITS_MS: Final = {"ms": 1, "s": 1_000, "m": 60_000, "h": 3_600_000, "d": 86_400_000}
+_SUFFIXES_MS: Final = {"ms": 1, "seconds": 1_000, "minutes": 60_000, "hours": 3_600_000}
+AWARE_DATETIME: Final = "a datetime with a time zone, such as datetime.now(timezone.utc)"
 _EXAMPLES: Final = "'500ms', '10s', '1m', '2h' or '7d'"
 _ALLOWED: Final = f"a string such as {_EXAMPLES}, or a timedelta"
 
@@ -28,6 +30,11 @@ def parse_duration(given: object) -> int | None:
     if isinstance(given, str) and (parts := re.fullmatch(r"\s*(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)\s*", given)):
         return round(float(parts[1]) * _UNITS_MS[parts[2]])
     return None
+
+
+def unit_ms_of(option: str) -> int | None:
+    """Return the milliseconds in the unit that an option's name ends with, or None if it is not a duration."""
+    return _SUFFIXES_MS.get(option.replace(".", "_").rpartition("_")[2])
 
 
 def duration_ms(given: object, option: str, given_ms: Duration | None = None, *, least_ms: int = 0) -> int:
@@ -48,6 +55,32 @@ def duration_ms(given: object, option: str, given_ms: Duration | None = None, *,
             allowed=_ALLOWED + least,
         )
     return ms
+
+
+def in_unit_of(option: str, value: object) -> object:
+    """Convert a `timedelta` or a string with a unit to the unit of a duration option. Return others unchanged.
+
+    Raises:
+        ConfigError: The duration is not a multiple of that unit.
+    """
+    unit_ms = unit_ms_of(option)
+    if unit_ms is None or (ms := parse_duration(value)) is None:
+        return value
+    if ms % unit_ms:
+        allowed = f"a multiple of {format_duration(unit_ms)}"
+        raise ConfigError(
+            f"invalid {option}={value!r}: expected {allowed}", option=option, value=value, allowed=allowed
+        )
+    return ms // unit_ms
+
+
+def timestamp_ms(given: object) -> object:
+    """Convert an aware `datetime` to milliseconds since the epoch. Return any other value unchanged."""
+    if not isinstance(given, datetime) or given.utcoffset() is None:
+        return given
+    from streamlog.values.times import epoch_ms
+
+    return epoch_ms(given)
 
 
 def format_duration(ms: int) -> str:

@@ -5,7 +5,8 @@ option once, as `name: Annotated[type, rule, "doc"] = default`. The typed attrib
 messages and the documentation are all derived from that line.
 
 1. Values are parsed as in Kafka. Strings are converted ("5000", "true", "-1"), a bool is not accepted as a
-   number, nor a float as an integer, and None is accepted only if the rule allows it.
+   number, nor a float as an integer, and None is accepted only if the rule allows it. In addition, an option
+   whose name ends in a unit of time takes a `timedelta` or a string such as "30d".
 2. Keywords use snake_case, and `config` mappings may use dotted or snake_case names. Keywords take
    precedence.
 3. No option is ignored silently. It is applied, or logged at debug level as having no effect, or rejected
@@ -25,6 +26,7 @@ from typing import Any, ClassVar, get_args
 import msgspec
 from typing_extensions import Self
 
+from streamlog.config.durations import in_unit_of, parse_duration, unit_ms_of
 from streamlog.config.option_rules import Refused, Rule
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
@@ -166,7 +168,7 @@ class Role(msgspec.Struct, frozen=True):
         """Return the given options that are accepted but have no effect, under Kafka's names."""
         table = _table(cls)
         return {
-            key.replace("_", "."): None if value is None else kafka_text(value)
+            key.replace("_", "."): None if value is None else kafka_text(in_unit_of(key, value))
             for key, value in config.items()
             if cls._find(key, value, table, [])[0] is None
         }
@@ -203,7 +205,8 @@ class Role(msgspec.Struct, frozen=True):
                     )
                 spelled[option.name] = key
                 parsed = cls._parse_one(option, key, value)
-                if factor != 1 and isinstance(parsed, int) and parsed > 0:  # -1 means "never" in every unit
+                # A duration has its own unit, and -1 means "never" in every unit.
+                if factor != 1 and parse_duration(value) is None and isinstance(parsed, int) and parsed > 0:
                     parsed *= factor
                 values[option.name] = parsed
         if ignored:
@@ -294,13 +297,15 @@ class Role(msgspec.Struct, frozen=True):
     @classmethod
     def _parse_one(cls, option: Option, key: str, value: object, is_stored: bool = False) -> object:
         try:
-            parsed = option.rule.parse(value)
+            parsed = option.rule.parse(in_unit_of(option.name, value))
             if not is_stored:
                 option.rule.check_here(parsed)
             return parsed
         except Refused as refused:
             given = f"{_brief(value)} ({type(value).__name__})"
             message = f"invalid value {given} for {cls.ROLE} option {key!r}: expected {option.allowed}"
+            if unit_ms_of(option.name) is not None:
+                message += "; a timedelta or a string such as '30s' or '7d' in that range also works"
             if refused.remark:
                 message += f"; {refused.remark}"
             if refused.suggestion:

@@ -16,6 +16,7 @@ from streamlog.backends.kafka.propagation import accepts_connections
 from streamlog.backends.kafka.topic import different_options, images_of
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.config import ProducerConfig
+from streamlog.config.durations import in_unit_of
 from streamlog.config.options import kafka_text
 from streamlog.errors import (
     BrokerIdNotRegisteredError,
@@ -166,7 +167,7 @@ class KafkaAdmin:
         if not isinstance(config, Mapping):
             raise ProducerConfig.not_a_mapping_error(config)
         changes = {
-            str(name).replace("_", "."): None if value is None else kafka_text(value)
+            str(name).replace("_", "."): None if value is None else kafka_text(in_unit_of(str(name), value))
             for name, value in config.items()
         }
         for number in self._running_brokers() if broker is None else [broker]:

@@ -58,6 +58,7 @@ if TYPE_CHECKING:
     from streamlog.backends.kafka.connection import Connection
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.transactions.backend import TransactionBackend
+    from streamlog.config.durations import Seconds
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.runtime import Runtime
 
@@ -390,10 +391,10 @@ class KafkaProducer:
         self._wait_for(list(self.in_flight), timeout_ms)
         self._failed.raise_unreported()
 
-    def await_batch(self, batch: Any, timeout: float | None) -> None:
+    def await_batch(self, batch: Any, timeout: Seconds | None) -> None:
         self.await_batches((batch,), timeout)
 
-    def await_batches(self, batches: Sequence[Any], timeout: float | None) -> None:
+    def await_batches(self, batches: Sequence[Any], timeout: Seconds | None) -> None:
         if self._loop is not None:
             self._loop.refuse_waiting(batches)
         self._wait_for(batches, milliseconds("result", timeout, self._default_timeout_ms))

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.awaiting import CallersLoop
     from streamlog.client.producing.outgoing import Outgoing
     from streamlog.client.transactions.backend import TransactionBackend
+    from streamlog.config.durations import Seconds
     from streamlog.core.cluster.cluster_image import TopicImage
     from streamlog.record import Headers
 
@@ -475,7 +476,7 @@ class RecordAccumulator:
             self.callbacks.wait_run(deadline_ms)
         sender.failed.raise_unreported()
 
-    def await_batch(self, batch: ProducerBatch, timeout: float | None) -> None:
+    def await_batch(self, batch: ProducerBatch, timeout: Seconds | None) -> None:
         if self._loop is not None:
             self._loop.refuse_waiting((batch,))
         self._check_backend()
@@ -494,7 +495,7 @@ class RecordAccumulator:
         timeout_ms = milliseconds("result", timeout, self._default_timeout_ms)
         self.sender.wait((batch,), self._runtime.clock.monotonic_ms() + timeout_ms, timeout_ms)
 
-    def await_batches(self, batches: Sequence[ProducerBatch], timeout: float | None) -> None:
+    def await_batches(self, batches: Sequence[ProducerBatch], timeout: Seconds | None) -> None:
         if self._loop is not None:
             self._loop.refuse_waiting(batches)
         self._check_backend()

@@ -30,7 +30,10 @@ from streamlog.storage.memory_directories import memory_directory
 from streamlog.storage.owner_lock import locked_error
 
 if TYPE_CHECKING:
+    from typing_extensions import Unpack
+
     from streamlog.backends.local.reader_cluster import ReaderCluster
+    from streamlog.config.keywords import ClusterOptions
 
 SYNC_MODES: Final = ("full", "normal", "off")
 _DEFAULTS: Final = ClusterConfig()
@@ -47,7 +50,7 @@ def open(
     config: Mapping[str, Any] | None = None,
     runtime: Runtime | None = None,
     ignore_warnings: Collection[str] = (),
-    **options: Any,
+    **options: Unpack[ClusterOptions],
 ) -> Cluster | ReaderCluster:
     """Open the cluster in a directory, creating it if it does not exist.
 

@@ -18,10 +18,12 @@ from typing import TYPE_CHECKING, Any, NoReturn
 
 from streamlog import pitfalls
 from streamlog.backends.local.reader_admin import ReaderAdmin, ReaderClients
+from streamlog.client import signatures
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.registry import MEMORY, OpenReader, closes_in_thread, identity, registry
 from streamlog.client.consuming.consumer import Consumer
+from streamlog.client.signatures import typed_as
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.readonly.opened_reader import OpenedReader
 from streamlog.cluster.readonly.reader import ClusterReader
@@ -83,6 +85,7 @@ class ReaderCluster(Cluster):
 
     # -- reading ---------------------------------------------------------------------------------------------
 
+    @typed_as(signatures.consumer)
     def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
         """Create a consumer that reads the partitions given to `assign`.
 

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client import signatures
+from streamlog.client.signatures import typed_as
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
@@ -19,6 +22,7 @@ class HasShareGroups:
     _admin: Admin
     _check_open: Callable[[], None]
 
+    @typed_as(signatures.share_group)
     def share_group(
         self,
         group_id: str,

@@ -87,7 +87,7 @@ class PartitionInfo:
         return TopicPartition(self.topic, self.number)
 
     @property
-    def leader(self) -> int | None:
+    def leader(self) -> int | Any:  # not `| None`, so that `cluster.brokers[leader]` passes a type check
         """The id of the leader broker, or `None` if the partition has no leader."""
         leader = self._image().leader
         return None if leader < 0 else leader

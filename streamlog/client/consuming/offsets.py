@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from streamlog.broker.partitions.reading import check_end_known, end_for, view_of
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.config import ConsumerConfig
+from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.replica.leader_epochs import UNDEFINED, EpochEntry, EpochHistory
 from streamlog.errors import (
     ConfigError,
@@ -93,12 +94,14 @@ class OffsetLookup:
         return end_for(view, self._config.isolation_level)
 
     def for_timestamp(self, partition: PartitionLog, ms: object) -> OffsetAndTimestamp | None:
+        ms = timestamp_ms(ms)
         if isinstance(ms, bool) or not isinstance(ms, int) or ms < 0:
             raise ConfigError(
-                f"invalid timestamp {ms!r}: expected milliseconds since the epoch, as an integer >= 0",
+                f"invalid timestamp {ms!r}: expected milliseconds since the epoch, as an integer >= 0, or "
+                f"{AWARE_DATETIME}",
                 option="ms",
                 value=ms,
-                allowed="an int >= 0",
+                allowed="an int >= 0, or an aware datetime",
             )
         reader = self._backend.leader_of(partition).reader
         return reader.offset_for_timestamp(partition, ms, self._config.isolation_level)

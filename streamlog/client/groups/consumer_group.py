@@ -11,11 +11,13 @@ from weakref import WeakKeyDictionary
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client import signatures
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.groups.group_offsets import GroupOffsets
 from streamlog.client.report import Report
 from streamlog.client.retrying import retried
+from streamlog.client.signatures import typed_as
 from streamlog.config import ConsumerConfig
 from streamlog.core.group import consumer_protocol
 from streamlog.core.group import group_events as events
@@ -24,7 +26,7 @@ from streamlog.errors.wording import plural
 from streamlog.record import K_co, OffsetAndMetadata, Record, TopicPartition, V_co
 
 if TYPE_CHECKING:
-    from datetime import timedelta
+    from datetime import datetime, timedelta
 
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.letters import DeadLetters
@@ -148,6 +150,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
     # -- members ---------------------------------------------------------------------------------------------
 
+    @typed_as(signatures.group_consumer)
     def consumer(
         self,
         *,
@@ -278,7 +281,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
     @retried
     def reset_offsets(
         self,
-        to: str | int | Mapping[TopicPartition, int] = "earliest",
+        to: str | int | datetime | Mapping[TopicPartition, int] = "earliest",
         *,
         topics: Iterable[str] | None = None,
         dry_run: bool = False,
@@ -288,9 +291,9 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         New offsets are clamped to the range between the log start offset and the high watermark.
 
         Args:
-            to: `"earliest"`, `"latest"`, `"timestamp:MS"` (milliseconds since the epoch), `"shift:N"`
-                (relative to the committed offset; a negative N rewinds), one offset for all partitions, or a
-                mapping from partition to offset.
+            to: `"earliest"`, `"latest"`, an aware `datetime`, `"timestamp:MS"` (milliseconds since the
+                epoch), `"shift:N"` (relative to the committed offset; a negative N rewinds), one offset for all
+                partitions, or a mapping from partition to offset.
             topics: The topics to reset. Defaults to the group's topics and all topics in which it has
                 committed offsets. Ignored if `to` is a mapping.
             dry_run: Return the new offsets without committing them. This is allowed with live members.
@@ -340,6 +343,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
 
     # -- running a handler -----------------------------------------------------------------------------------
 
+    @typed_as(signatures.group_run)
     def run(
         self,
         handler: Callable[[Record], Any],
@@ -348,6 +352,7 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         on_error: str | Callable[[Record, Exception], Any] = "raise",
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
+        max_backoff: float | str | timedelta | None = None,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
         **options: Any,
@@ -370,7 +375,8 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
             retries: How many more times to call the handler for a record after it raises an exception. The
                 later records of its partition wait meanwhile.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
-                It doubles with each retry, up to one minute.
+                It doubles with each retry, up to `max_backoff`.
+            max_backoff: The longest delay. Defaults to one minute.
             dead_letters: A topic for the records that still fail or cannot be deserialized, after which the
                 run continues. It is created if necessary. Each dead letter has the original bytes, and
                 headers that describe the error. An `on_error` function is called first.
@@ -394,8 +400,49 @@ class ConsumerGroup(HandlerGroup, Generic[K_co, V_co]):
         options["stop_at_end"] = stop_at_end
         from streamlog.client.groups.handling import GroupRun
 
-        policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff)
         return execute_run(self, GroupRun(self._backend, self, handler, workers, policy, options))
+
+    @typed_as(signatures.group_run_batches)
+    def run_batches(
+        self,
+        handler: Callable[[list[Record]], Any],
+        *,
+        workers: int = 1,
+        on_error: str | Callable[[Record, Exception], Any] = "raise",
+        retries: int = 0,
+        backoff: float | str | timedelta = BACKOFF,
+        max_backoff: float | str | timedelta | None = None,
+        dead_letters: str | None = None,
+        stop_at_end: bool = False,
+        **options: Any,
+    ) -> Report:
+        """Call `handler(records)` with lists of records, and commit offsets after each list, as for bulk inserts.
+
+        A list has the records of one poll: from 1 to `max_poll_records`, possibly from several partitions, and
+        in order within each. The other arguments, the result and the errors are those of `run`.
+
+        `retries` applies to the whole list. If the list still fails, the run ends by default, and none of it is
+        committed. With `dead_letters` or another `on_error`, the handler is called with each half of the list,
+        and so on, until only single records fail. The policy then applies to those. A call that raises should
+        therefore have no effect, as in a database transaction.
+
+        Args:
+            handler: A function that takes a list of `Record` objects. Each call has to return within
+                `max_poll_interval_ms`.
+
+        Example:
+            ```python
+            group = cluster.consumer_group("archive", ["orders"])
+            group.run_batches(lambda records: print(len(records)), max_poll_records=1000, stop_at_end=True)
+            ```
+        """
+        from streamlog.client.groups.handling import GroupRun
+
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff)
+        run = GroupRun(self._backend, self, handler, workers, policy, {**options, "stop_at_end": stop_at_end})
+        run.takes_batches = True
+        return execute_run(self, run)
 
 
 def execute_run(group: ConsumerGroup, run: GroupRun) -> Report:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING
 
 from streamlog.broker.partitions.reading import check_end_known, end_for, settled_view_of, view_of
@@ -68,7 +69,10 @@ class GroupOffsets:
     # -- resetting offsets -----------------------------------------------------------------------------------
 
     def target(
-        self, to: str | int | Mapping[TopicPartition, int], topics: Iterable[str], chosen: set[str] | None
+        self,
+        to: str | int | datetime | Mapping[TopicPartition, int],
+        topics: Iterable[str],
+        chosen: set[str] | None,
     ) -> Offsets:
         """Compute the offsets that `ConsumerGroup.reset_offsets` commits.
 
@@ -97,7 +101,7 @@ class GroupOffsets:
             if error is not None:
                 raise error
 
-    def _target(self, to: str | int, tp: TopicPartition, committed: Offsets) -> int:
+    def _target(self, to: str | int | datetime, tp: TopicPartition, committed: Offsets) -> int:
         partition = self._backend.partition(*tp)
         view = view_of(partition)
         if isinstance(to, int) and not isinstance(to, bool):
@@ -106,18 +110,19 @@ class GroupOffsets:
             return view.log_start_offset
         if to == "latest":
             return self._lookup.end_offset(partition)
+        if isinstance(to, datetime):
+            return self._offset_at(tp, to)
         word, _, number = to.partition(":") if isinstance(to, str) else ("", "", "")
         if word in ("timestamp", "shift") and number.removeprefix("-").isdecimal():
             if word == "shift":
                 return committed.get(tp, view.log_start_offset) + int(number)
-            found = self._lookup.for_timestamp(partition, int(number))
-            return self._lookup.end_offset(partition) if found is None else found.offset
+            return self._offset_at(tp, int(number))
         raise ConfigError(
             f"invalid to={to!r} for reset_offsets(): expected 'earliest', 'latest', 'timestamp:MS', "
-            "'shift:N', an offset, or a mapping of partitions to offsets",
+            "'shift:N', a datetime, an offset, or a mapping of partitions to offsets",
             option="to",
             value=to,
-            allowed="'earliest', 'latest', 'timestamp:MS', 'shift:N', an int, a mapping",
+            allowed="'earliest', 'latest', 'timestamp:MS', 'shift:N', a datetime, an int, a mapping",
             suggestion={
                 "beginning": "earliest",
                 "smallest": "earliest",
@@ -125,6 +130,11 @@ class GroupOffsets:
                 "largest": "latest",
             }.get(str(to)),
         )
+
+    def _offset_at(self, tp: TopicPartition, time: int | datetime) -> int:
+        partition = self._backend.partition(*tp)
+        first = self._lookup.for_timestamp(partition, time)
+        return self._lookup.end_offset(partition) if first is None else first.offset
 
     def _within_log(self, tp: TopicPartition, offset: object) -> int:
         if isinstance(offset, bool) or not isinstance(offset, int):

@@ -11,6 +11,7 @@ from contextvars import copy_context
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
+from streamlog.client.groups.batches import BatchWorker
 from streamlog.client.groups.worker import GroupWorker, Run, complete, unawaited_error
 
 if TYPE_CHECKING:
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.groups.error_policy import ErrorPolicy
     from streamlog.client.report import Report
-    from streamlog.record import Record
     from streamlog.runtime import Task
 
 
@@ -44,7 +44,7 @@ class GroupRun(Run):
         self,
         backend: Backend,
         group: ConsumerGroup,
-        handler: Callable[[Record], Any],
+        handler: Callable[[Any], Any],
         workers: int,
         policy: ErrorPolicy,
         options: Mapping[str, Any],
@@ -141,7 +141,7 @@ class GroupRun(Run):
             self._worker_ended.set()
 
     def _consume(self, consumer: Consumer) -> None:
-        worker = GroupWorker(self)
+        worker = (BatchWorker if self.takes_batches else GroupWorker)(self)
         worker.consumer = consumer
         if (failure := complete(worker.work())) is not None:
             raise failure

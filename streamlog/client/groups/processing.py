@@ -63,6 +63,7 @@ if TYPE_CHECKING:
 
 Output = tuple[Any, Any] | Record
 NO_PARTITION: Final = -1
+SERIALIZERS: Final = ("key_serializer", "value_serializer")
 PAUSE_MS: Final = 50
 """The delay before a worker restarts."""
 REBALANCE_WAIT_MS: Final = 20
@@ -96,14 +97,15 @@ class ProcessRun(GroupRun):
         history: OffsetHistory,
     ) -> None:
         isolation = {"isolation_level": "read_committed"} if exactly_once else {}
-        super().__init__(backend, group, handler, workers, policy, {**isolation, **options})
+        options = {**isolation, **options}
+        serializers: dict[str, Any] = {name: options.pop(name) for name in SERIALIZERS if name in options}
+        super().__init__(backend, group, handler, workers, policy, options)
         self._backend = backend
         self.to = to
         self.exactly_once = exactly_once
         self.history = history
         self._make_producer = make_producer
-        given = dict(producer_options)
-        self._producer_options = {**(given.pop("config", None) or {}), **given}
+        self._producer_options = _merged(producer_options, serializers)
         config = ProducerConfig.from_options({}, self._producer_options)
         self._serialize_key = resolve_serializer(config.key_serializer, "key_serializer")
         self._serialize_value = resolve_serializer(config.value_serializer, "value_serializer")
@@ -215,7 +217,7 @@ class ProcessRun(GroupRun):
         if timestamp in (None, NO_TIMESTAMP):
             timestamp = NO_TIMESTAMP
         else:
-            buffer.checked_timestamp(timestamp)
+            timestamp = buffer.checked_timestamp(timestamp)
         return topic, Record(topic, partition, -1, timestamp, key, value, headers)
 
 
@@ -314,6 +316,16 @@ class _ProcessWorker(GroupWorker):
             if isinstance(aborted.__cause__, _REJECTIONS):
                 return self._run.sizes.explained(aborted.__cause__)  # the dead letter was rejected too
             return None  # the record is read again, and `on_error` applies again
+
+
+def _merged(producer: Mapping[str, Any], serializers: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the producers' options. The serializer arguments of `process` take precedence over `producer`."""
+    keywords = dict(producer)
+    options = {**(keywords.pop("config", None) or {}), **keywords}
+    given = {name: serde for name, serde in serializers.items() if serde is not None}
+    return {
+        name: value for name, value in options.items() if str(name).replace(".", "_") not in given
+    } | given
 
 
 def check_process(group: object, to: object, exactly_once: object) -> None:

@@ -76,9 +76,11 @@ class Run:
     """The state that the workers of one call of `run` or `process` share."""
 
     has_output = False
+    takes_batches = False
+    """Whether the handler takes a list of records."""
 
     def __init__(
-        self, group: ConsumerGroup, handler: Callable[[Record], Any], workers: int, policy: ErrorPolicy
+        self, group: ConsumerGroup, handler: Callable[[Any], Any], workers: int, policy: ErrorPolicy
     ) -> None:
         """Raise ConfigError if `handler` or `workers` is invalid."""
         if isinstance(workers, bool) or not isinstance(workers, int) or not 1 <= workers <= WORKERS_MAX:
@@ -160,7 +162,7 @@ class _Retry(NamedTuple):
     """The number of attempts so far."""
 
 
-class _PollEnded(BaseException):
+class PollEnded(BaseException):
     """Ends a poll at a record that is waiting for a retry."""
 
 
@@ -170,6 +172,8 @@ class GroupWorker:
     consumer: Consumer
     awaited: tuple[type[Awaitable[Any]], ...] = ()
     """The types of the results of the handler and `on_error` that are awaited."""
+    is_paced = True
+    """Whether polls become smaller if the handler is slow."""
 
     def __init__(self, run: Run) -> None:
         self._run, self.group_id = run, run.group_id
@@ -323,14 +327,14 @@ class GroupWorker:
         times_ns = [self._run.clock.monotonic_ns()]
         try:
             await self._handle_each(records, times_ns)
-        except _PollEnded:
+        except PollEnded:
             pass
-        except _Failed as failed:
+        except RunFailed as failed:
             failure = failed.error
         except BaseException as error:  # SystemExit or a cancellation, to which `on_error` does not apply
             failure = error
         ended_us, done = self._now_us(), len(times_ns) - 1
-        if records:
+        if records and self.is_paced:
             pacing.observe(done, ended_us - started_us)
         return Handled(records[:done], self._skipped, started_us, ended_us, failure, times_ns)
 
@@ -383,7 +387,7 @@ class GroupWorker:
             self._copies = await self._call(check)
         if place not in self._copies:  # its transaction is still open
             await self._sleep(SLICE_MS)
-            raise _PollEnded
+            raise PollEnded
         return self._copies[place]
 
     def _accept(self, record: Record, result: Any) -> None:
@@ -409,15 +413,15 @@ class GroupWorker:
                 await self._sleep(min(SLICE_MS, left_ms))
                 self._end_poll_if_due(record, retry)
             try:
-                result = self._attempt(self._unmodified(record))
+                result = self._attempt(self._unmodified(record, self.stored(record)))
                 return await result if isinstance(result, self.awaited) else result
             except Exception as error:
                 retry = await self._after_error(record, error, retry.attempts + 1)
         return None
 
-    def _unmodified(self, record: Record) -> Record:
+    def _unmodified(self, record: Record, stored: Record) -> Record:
         """Deserialize a record again, because a failed attempt may have changed its key or value in place."""
-        engine, stored = engine_of(self.consumer), self.stored(record)
+        engine = engine_of(self.consumer)
         if stored is record:
             return record
         key, value = engine.deserialize_key, engine.deserialize_value
@@ -426,13 +430,13 @@ class GroupWorker:
         )
 
     def _end_poll_if_due(self, record: Record, retry: _Retry) -> None:
-        """Postpone a retry and raise _PollEnded if the worker has to stop or to poll first."""
+        """Postpone a retry and raise PollEnded if the worker has to stop or to poll first."""
         membership = engine_of(self.consumer).membership
         assert membership is not None
         membership.last_poll_ms = now_ms = self._now_ms()
         if self._run.is_stopping or now_ms >= self._until_ms or membership.must_rejoin:
             self._retries[record.topic, record.partition] = retry
-            raise _PollEnded
+            raise PollEnded
 
     async def _after_error(self, record: Record, error: Exception, attempts: int) -> _Retry | None:
         """Return the next attempt for a record that has failed, or give up on the record and return None."""
@@ -454,10 +458,10 @@ class GroupWorker:
         return retry
 
     async def _give_up(self, record: Record, error: Exception, attempts: int) -> None:
-        """Skip a record that has no retries left or write its dead letter. Raise _Failed if the run must end."""
+        """Skip a record that has no retries left or write its dead letter. Raise RunFailed if the run must end."""
         run, policy, self._attempts = self._run, self._run.policy, attempts
         if (failure := await run.give_up(record, error, self.awaited)) is not None:
-            raise _Failed(failure)
+            raise RunFailed(failure)
         place, reason = describe_record(record), describe_error(error)
         if run.letters is not None:
             await self._write_letter(run.letters, record, error)
@@ -477,16 +481,16 @@ class GroupWorker:
         try:
             if record is polled or (record is not None and await self._is_committed(polled, [polled])):
                 await self._give_up(record, error, 1)
-        except _PollEnded:
+        except PollEnded:
             return Handled([], 0, 0, 0)
-        except _Failed as failed:
+        except RunFailed as failed:
             return Handled([], 0, 0, 0, failed.error)
         await self._seek(TopicPartition(polled.topic, polled.partition), polled.offset + 1)
         now_us = self._now_us()
         return Handled([polled], self._skipped, now_us, now_us)
 
 
-class _Failed(BaseException):
+class RunFailed(BaseException):
     """Carries the error that ends a run out of the worker's coroutines, which would replace a StopIteration."""
 
     def __init__(self, error: Exception) -> None:

@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.topic_buffer import TopicBuffer
     from streamlog.client.transactions.backend import TransactionBackend
     from streamlog.config import ProducerConfig
+    from streamlog.config.durations import Seconds
     from streamlog.record import Headers
 
 
@@ -92,10 +93,10 @@ class ProducerBackend(Protocol):
     def end_linger(self, batch: Any) -> None:
         """Ask the producer's background thread to send a batch without waiting for `linger_ms`."""
 
-    def await_batch(self, batch: Any, timeout: float | None) -> None:
+    def await_batch(self, batch: Any, timeout: Seconds | None) -> None:
         """Send a batch immediately and wait for its delivery result. Raises StreamlogTimeoutError."""
 
-    def await_batches(self, batches: Sequence[Any], timeout: float | None) -> None:
+    def await_batches(self, batches: Sequence[Any], timeout: Seconds | None) -> None:
         """Send several batches immediately and wait for their delivery results."""
 
     def flush(self, timeout_ms: int) -> None:

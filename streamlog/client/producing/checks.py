@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import ValidationError, convert
@@ -10,13 +11,15 @@ from msgspec import ValidationError, convert
 from streamlog._native import speedups
 from streamlog.client.producing.outgoing import Outgoing, of_each
 from streamlog.client.serde import only_bytes, to_bytes
+from streamlog.config.durations import timestamp_ms
 from streamlog.errors import ConfigError, RecordTooLargeError, SerializationError
-from streamlog.record import Headers
+from streamlog.record import Headers, HeadersLike
 
 if TYPE_CHECKING:
     from streamlog.client.producing.topic_buffer import TopicBuffer
 
 _FEW_RECORDS: Final = 100
+_SEQUENCES: Final = (list, tuple)
 
 
 class _Kind(NamedTuple):
@@ -29,7 +32,9 @@ class _Kind(NamedTuple):
 
 
 _BYTES: Final = _Kind(list[bytes | None], frozenset({bytes, type(None)}), "bytes or None")
-_INTS: Final = _Kind(list[int], frozenset({int}), "milliseconds since the epoch, as an integer")
+_INTS: Final = _Kind(
+    list[int], frozenset({int}), "milliseconds since the epoch, as an integer, or an aware datetime"
+)
 
 
 def split_items(items: list[Any]) -> tuple[list[Any], list[Any], bool] | None:
@@ -95,7 +100,7 @@ def checked_outgoing(
     oldest = None
     if timestamps is None:
         times = buffer.wall_ns() // 1_000_000
-    elif isinstance(timestamps, int):
+    elif isinstance(timestamps, (int, datetime)):
         times = oldest = buffer.checked_timestamp(timestamps, 0)
     else:
         times = _checked_column("timestamps", timestamps, _INTS)
@@ -139,6 +144,8 @@ def _checked_column(name: str, column: Any, kind: _Kind) -> list[Any]:
         try:
             return convert(column, of_type, builtin_types=(bytes,))  # type: ignore[no-any-return]
         except ValidationError:
+            if kind is _INTS and any(timestamp_ms(item) is not item for item in column):
+                return _checked_column(name, list(map(timestamp_ms, column)), kind)
             for index, item in enumerate(column):
                 try:
                     convert([item], of_type, builtin_types=(bytes,))
@@ -164,35 +171,39 @@ def check_size(size: int, allowed: int, topic: str) -> None:
     )
 
 
-def check_headers(headers: Iterable[tuple[str, bytes | None]]) -> Headers:
+def check_headers(headers: HeadersLike) -> Headers:
     """Return the headers as a tuple of pairs. Raises SerializationError, naming the invalid header."""
-    given: object = headers
-    if isinstance(given, dict):
-        headers = given.items()
+    given: Any = headers
+    if type(given) in _SEQUENCES:
+        pass  # the common case skips the slow test for a mapping
+    elif isinstance(given, Mapping):
+        given = given.items()
     elif isinstance(given, (str, bytes)) or not hasattr(given, "__iter__"):
         raise SerializationError(
-            f"headers must be (str, bytes or None) pairs, not {given!r:.80}", given=given
+            f"headers must be a dict or (name, value) pairs, not {given!r:.80}", given=given
         )
     checked: list[tuple[str, bytes | None]] = []
-    for header in headers:
+    for header in given:
         if not isinstance(header, (tuple, list)) or len(header) != 2:
             raise SerializationError(
-                f"a header must be a (str, bytes or None) pair, not {header!r:.80}", given=header
+                f"a header must be a (name, value) pair, not {header!r:.80}", given=header
             )
         name, data = header
         if not isinstance(name, str) or not (
-            data is None or isinstance(data, (bytes, bytearray, memoryview))
+            data is None or isinstance(data, (bytes, bytearray, memoryview, str))
         ):
             raise SerializationError(
-                f"a header must be a (str, bytes or None) pair, not ({type(name).__name__}, "
+                f"a header must be a (str, bytes or str or None) pair, not ({type(name).__name__}, "
                 f"{type(data).__name__}): {header!r:.80}",
                 given=header,
             )
         try:
             name.encode()
+            if isinstance(data, str):
+                data = data.encode()
         except UnicodeEncodeError as error:
             raise SerializationError(
-                f"header name {name!r:.80} cannot be encoded as UTF-8: {error}", given=header
+                f"header {name!r:.80} cannot be encoded as UTF-8: {error}", given=header
             ) from error
         checked.append((name, None if data is None else bytes(data)))
     return tuple(checked)

@@ -49,6 +49,7 @@ if TYPE_CHECKING:
     from streamlog.broker.requests.producer_identity import ProducerIdentity
     from streamlog.client.producing.awaiting import BatchWaiters
     from streamlog.client.producing.outgoing import Outgoing
+    from streamlog.config.durations import Seconds
 
 NO_OFFSET = -1
 
@@ -377,7 +378,7 @@ class SendFuture(msgspec.Struct, eq=False):
         settled: bool = self.batch.settle()
         return settled
 
-    def result(self, timeout: float | None = None) -> RecordMetadata:
+    def result(self, timeout: Seconds | None = None) -> RecordMetadata:
         """Block until the record is written and return its metadata.
 
         If the record's batch is still waiting for `linger_ms`, it is sent immediately.
@@ -404,7 +405,7 @@ class SendFuture(msgspec.Struct, eq=False):
             batch.producer.await_batch(batch, timeout)
         return batch.metadata(self.index)
 
-    def exception(self, timeout: float | None = None) -> BaseException | None:
+    def exception(self, timeout: Seconds | None = None) -> BaseException | None:
         """Wait like `result()`, but return the record's error instead of raising it.
 
         A failure that is retrieved this way is not reported again by `flush()` or `close()`.
@@ -519,7 +520,7 @@ class SentMany(Sequence[SendFuture]):
                 self._futures = futures
         return self._futures
 
-    def result(self, timeout: float | None = None) -> list[RecordMetadata]:
+    def result(self, timeout: Seconds | None = None) -> list[RecordMetadata]:
         """Block until all records are written and return their metadata.
 
         Batches that are still waiting for `linger_ms` are sent immediately.

@@ -16,6 +16,7 @@ from streamlog.client.producing.expiry import ExpiredRecords, retention_ms_of
 from streamlog.client.producing.outgoing import Outgoing
 from streamlog.client.producing.partitioner import Crc32Partitioner, create_partitioner
 from streamlog.config import ProducerConfig, TopicConfig
+from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
 from streamlog.core.cluster.cluster_image import TopicImage
 from streamlog.core.replica.timestamps import timestamp_rejection_reason
 from streamlog.errors import ConfigError, InvalidTimestampError, UnknownTopicOrPartitionError
@@ -84,15 +85,17 @@ class TopicBuffer:
         return [batch for batch in self.batches if batch is not None]
 
     def checked_timestamp(self, timestamp: object, count: int = 1, column: list[int] | None = None) -> int:
-        """Validate a timestamp in ms. Raises InvalidTimestampError now, so it cannot fail a whole batch.
+        """Return a timestamp in ms. Raises InvalidTimestampError now, so it cannot fail a whole batch.
 
         Also warn if retention has already expired it. It is the timestamp of `count` records or, if their
         `column` is given, the oldest one.
         """
         if isinstance(timestamp, bool) or not isinstance(timestamp, int) or not 0 <= timestamp < 2**63:
+            if (ms := timestamp_ms(timestamp)) is not timestamp:
+                return self.checked_timestamp(ms, count, column)
             raise InvalidTimestampError(
                 f"invalid timestamp={timestamp!r}: expected milliseconds since the epoch, as an integer "
-                "from 0 to 2**63-1, or None for the current time",
+                f"from 0 to 2**63-1, {AWARE_DATETIME}, or None for the current time",
                 timestamp=timestamp,
             )
         config = self.topic_config

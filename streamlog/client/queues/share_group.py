@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, cast
 
 from msgspec.structs import replace
 
+from streamlog.client import signatures
 from streamlog.client.cluster.internals import admin_of, backend_of, before_closing, check_open, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.consuming.assignment import checked_topics
@@ -18,6 +19,7 @@ from streamlog.client.queues.engine import ShareEngine
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
 from streamlog.client.queues.worker import QueueRun
 from streamlog.client.scheduling.schedule import schedule_of
+from streamlog.client.signatures import typed_as
 from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
@@ -184,6 +186,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             producer_options=self._producer_options,
         )
 
+    @typed_as(signatures.share_group_consumer)
     def consumer(self, *, config: Mapping[str, Any] | None = None, **options: Any) -> ShareConsumer:
         """Create a consumer of the group's topics.
 
@@ -229,6 +232,7 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             raise
         return consumer
 
+    @typed_as(signatures.share_group_run)
     def run(
         self,
         handler: Callable[[Job], Any],

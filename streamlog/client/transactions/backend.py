@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.producing.backend import ProducerBackend
     from streamlog.config import ProducerConfig
+    from streamlog.config.durations import Seconds
     from streamlog.runtime import Runtime
 
 
@@ -173,7 +174,7 @@ class TransactionBackend:
                 count=failed,
             ) from first
 
-    def end_all(self, timeout: float | None) -> None:
+    def end_all(self, timeout: Seconds | None) -> None:
         """On close, reject the waiting transactions and abort the open one, unless it is being committed.
 
         `timeout` limits this and all later waits for an outcome.
@@ -192,7 +193,7 @@ class TransactionBackend:
         except (ClosedError, *FATAL):
             pass  # the coordinator has aborted it, or will
 
-    def close_within(self, timeout: float | None) -> None:
+    def close_within(self, timeout: Seconds | None) -> None:
         self._close_by_ms = self.clock.monotonic_ms() + milliseconds(
             "close", timeout, self.config.max_block_ms
         )

@@ -1,0 +1,157 @@
+"""A correct application. Type checkers must infer the asserted types, and report nothing."""
+
+import json
+import pickle
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from typing import Any
+
+from typing_extensions import assert_type
+
+import streamlog
+import streamlog.aio
+from streamlog import Consumer, ConsumerGroup, Job, Producer, Record, TopicPartition, serde
+
+
+@dataclass
+class Order:
+    customer: str
+    cents: int
+
+
+@dataclass
+class Invoice:
+    cents: int
+
+
+ORDER, INVOICE = serde.json(Order), serde.json(Invoice)
+NOW = datetime.now(timezone.utc)
+
+
+def bill(record: Record[str, Order]) -> Invoice:
+    return Invoice(record.value.cents)  # no test for a tombstone is needed
+
+
+def split(record: Record[str, Order]) -> Iterator[tuple[str, Invoice]]:
+    yield record.key, Invoice(1)
+
+
+def route(record: Record[str, Order]) -> Record[str, Invoice] | None:
+    return Record("invoices", key=record.key, value=Invoice(1), headers={"a": "b"}, timestamp=NOW)
+
+
+def insert(records: list[Record[str, Order]]) -> None: ...
+
+
+def mail(job: Job[Any, Order]) -> None: ...
+
+
+def untyped(record: Record) -> None:
+    assert_type(record.key, Any)
+    assert_type(record.value, Any)
+
+
+def producing(cluster: streamlog.Cluster) -> None:
+    with cluster.producer(key_serializer="str", value_serializer=ORDER, linger_ms="20ms") as producer:
+        assert_type(producer, Producer[str, Order])
+        producer.send("orders", Order("a", 1), key="a", headers={"a": "b", "c": b"d"}, timestamp=NOW)
+        producer.send("orders", None, key="a", headers=[("a", b"b"), ("c", None)]).result(timeout="5s")
+        producer.send_many("orders", [("a", Order("a", 1)), (None, Order("b", 2)), ("c", None)])
+        producer.send_many("orders", [Record(key="a", value=Order("a", 1)), Record(key="b")])
+        producer.flush(timedelta(seconds=1))
+    assert_type(cluster.producer(key_serializer="int64", value_serializer="str"), Producer[int, str])
+    assert_type(cluster.producer(value_serializer=serde.avro(Order)), Producer[Any, Order])
+    assert_type(cluster.producer(value_serializer=serde.avro('"string"')), Producer[Any, Any])
+    assert_type(cluster.producer(value_serializer="json"), Producer[Any, Any])
+    assert_type(cluster.producer(), Producer[Any, Any])
+    cluster.producer(value_serializer="bytes").send("orders", bytearray(1))
+    cluster.producer(value_serializer=lambda value: json.dumps(value).encode()).send("orders", {"a": 1})
+    cluster.producer(key_serializer=str.encode, value_serializer=pickle.dumps).send("orders", 1, key="a")
+
+
+def consuming(cluster: streamlog.Cluster) -> None:
+    with cluster.consumer(key_deserializer="int64", value_deserializer=serde.json(list[int])) as consumer:
+        assert_type(consumer.poll("1s"), list[Record[int, list[int]]])
+        consumer.seek_to_timestamp(TopicPartition("orders", 0), NOW)
+    assert_type(cluster.consumer(value_deserializer=bytes.decode, group_id="g"), Consumer[Any, str])
+    assert_type(cluster.consumer(key_deserializer="bytes", value_deserializer="json"), Consumer[bytes, Any])
+    with streamlog.open("data", mode="r") as reader:
+        assert_type(reader.consumer(value_deserializer=ORDER), Consumer[Any, Order])
+
+
+def groups(cluster: streamlog.Cluster) -> None:
+    group = cluster.consumer_group("billing", ["orders"], key_deserializer="str", value_deserializer=ORDER)
+    assert_type(group, ConsumerGroup[str, Order])
+    with group.consumer(stop_at_end=True) as consumer:
+        for record in consumer:
+            assert_type(record, Record[str, Order])
+            assert_type(record.value.cents, int)
+    assert_type(group.consumer(value_deserializer=INVOICE), Consumer[str, Invoice])
+    group.run(bill, workers=4, retries=3, backoff="2s", max_poll_records=10, stop_at_end=True)
+    group.run(untyped, on_error=lambda record, error: None)
+    group.run(print)
+    group.run(lambda record: record.value.customer)
+    group.run(lambda record: record.value.cents, value_deserializer=INVOICE)
+    group.run_batches(insert, dead_letters="orders.dead")
+    group.reset_offsets(NOW)
+    cluster.process(group, bill, to="invoices", key_serializer="str", value_serializer=INVOICE)
+    cluster.process(group, split, to="invoices", key_serializer="str", value_serializer=INVOICE)
+    cluster.process(group, route, key_serializer="str", value_serializer=INVOICE)
+    cluster.process(group, lambda record: [Invoice(record.value.cents)], "invoices", value_serializer=INVOICE)
+    cluster.process(group, lambda record: record.value.customer, "copies", value_serializer="json")
+    cluster.process(group, bill, to="invoices", producer={"value_serializer": "json"})
+
+
+def queues(cluster: streamlog.Cluster) -> None:
+    jobs = cluster.share_group(
+        "mailers", ["orders"], value_serializer=ORDER, value_deserializer=ORDER, dead_letters=None
+    )
+    jobs.schedule("orders", Order("a", 1), delay="1h", headers={"a": "b"})
+    jobs.run(mail, workers=2)
+    jobs.run(lambda job: job.value.customer)
+    with jobs.consumer(acknowledgement_mode="explicit") as consumer:
+        assert_type(consumer.poll(), list[Job[Any, Order]])
+        for job in consumer:
+            assert_type(job.value, Order)
+            consumer.acknowledge(job, "accept")
+
+
+def options(settings: dict[str, Any], name: str) -> None:
+    with streamlog.open("data", log_retention_ms="30d", auto_create_topics=True) as cluster:
+        cluster.create_topic("a", retention_ms=timedelta(days=30), cleanup_policy=["compact", "delete"])
+        cluster.create_topic("b", segment_bytes=1 << 20, compression_type=name, **settings)
+        cluster.producer(acks="all", client_id="shop", compression_type="zstd", value_serializer=name)
+        cluster.producer(**settings).send("a", Order("a", 1), key=1)
+        cluster.consumer_group("g", "a", **settings).run(bill, **settings)
+        unparameterized: Producer = cluster.producer(value_serializer=ORDER)
+        unparameterized.send("a", Invoice(1))
+
+
+async def bill_later(record: Record[str, Order]) -> Invoice:
+    return Invoice(record.value.cents)
+
+
+async def split_later(record: Record[str, Order]) -> AsyncIterator[Invoice]:
+    yield Invoice(record.value.cents)
+
+
+async def in_event_loop() -> None:
+    async with streamlog.aio.open("data", shared=True, num_partitions=2) as cluster:
+        await cluster.create_topic("orders", retention_ms="30d")
+        async with cluster.producer(key_serializer="str", value_serializer=ORDER) as producer:
+            assert_type(producer, streamlog.aio.Producer[str, Order])
+            await producer.send("orders", Order("a", 1), key="a", headers={"a": "b"}, timestamp=NOW)
+        group = cluster.consumer_group("billing", "orders", key_deserializer="str", value_deserializer=ORDER)
+        async with group.consumer() as consumer:
+            assert_type(await consumer.poll(), list[Record[str, Order]])
+            async for record in consumer:
+                assert_type(record, Record[str, Order])
+        assert_type(await group.run(bill_later), streamlog.Report)
+        await group.run_batches(lambda records: records[0].value.customer)
+        await cluster.process(group, bill_later, "invoices", key_serializer="str", value_serializer=INVOICE)
+        await cluster.process(group, split_later, "invoices", key_serializer="str", value_serializer=INVOICE)
+        jobs = cluster.share_group("mailers", "orders", value_deserializer=ORDER)
+        await jobs.run(mail)
+        async for job in jobs.consumer():
+            assert_type(job, Job[Any, Order])
