@@ -96,7 +96,7 @@ class InputReader:
             partition_assignment_strategy="range",  # one member gets the same partition numbers of all topics
             on_revoked=self._revoked.update,
             session_timeout_ms=program.options.session_timeout_ms,
-            **({"fetch_max_wait_ms": FETCH_WAIT_MS} if timing.merged else {}),  # type: ignore[arg-type]
+            config={"fetch.max.wait.ms": FETCH_WAIT_MS} if timing.merged else None,
         )
 
     def close(self) -> None:
