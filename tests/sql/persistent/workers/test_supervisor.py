@@ -281,7 +281,7 @@ def test_select_waits_until_the_store_reflects_a_committed_batch(cluster, monkey
     cluster.sql("CREATE TABLE counts AS SELECT id, COUNT(*) AS n FROM visits GROUP BY id")
     assert list(cluster.sql("SELECT n FROM counts")) == [(1,)]
     worker, is_awaited = cluster.sql._context.workers.get("counts"), threading.Event()
-    monkeypatch.setattr(worker._faults, "finish_batch", is_awaited.wait)
+    monkeypatch.setattr(worker.faults, "finish_batch", is_awaited.wait)
     monkeypatch.setattr(
         "streamlog.sql.persistent.workers.worker.polling", lambda _: iter(is_awaited.set, True)
     )
