@@ -31,6 +31,7 @@ from streamlog.aio.waiting import Workers
 from streamlog.backends.connecting import connect as blocking_connect
 from streamlog.backends.local.opening import open_cluster
 from streamlog.backends.remote import KAFKA
+from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
 from streamlog.client.cluster.internals import (
@@ -50,6 +51,7 @@ from streamlog.client.producing.awaiting import CallersLoop
 from streamlog.client.producing.failures import attach
 from streamlog.client.queues.share_group import ShareGroup as BlockingShareGroup
 from streamlog.client.report import Report
+from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames
 from streamlog.metrics import Metrics
 from streamlog.record import Record
@@ -57,13 +59,14 @@ from streamlog.record import Record
 if TYPE_CHECKING:
     from datetime import datetime, timedelta
 
-    from typing_extensions import Self
+    from typing_extensions import Self, Unpack
 
     from streamlog.client.backend import Backend
     from streamlog.client.cluster.flow import Flow
     from streamlog.client.cluster.inspecting import Console
     from streamlog.client.cluster.listening import Listener
     from streamlog.client.cluster.partition_states import PartitionState
+    from streamlog.config.keywords import OpenOptions, TopicOptions
     from streamlog.runtime.activity import Event
     from streamlog.storage.cleaner_report import CleanerReport
 
@@ -81,7 +84,7 @@ def connect(url: str, **options: Any) -> Opening:
     return Opening(url, options, blocking_connect, isinstance(url, str) and url.startswith(KAFKA))
 
 
-def open(path: str | os.PathLike[str], **options: Any) -> Opening:
+def open(path: str | os.PathLike[str], **options: Unpack[OpenOptions]) -> Opening:
     """Open the cluster in a directory. This is the asyncio version of `streamlog.open()`.
 
     Args:
@@ -115,7 +118,7 @@ class Opening(NeedsAsyncWith, NeedsAwait):
     def __init__(
         self,
         path: str | os.PathLike[str],
-        options: dict[str, Any],
+        options: Mapping[str, Any],
         opener: Callable[..., BlockingCluster],
         is_remote: bool = False,
     ) -> None:
@@ -234,7 +237,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         replication_factor: int | None = None,
         config: Mapping[str, Any] | None = None,
         exist_ok: bool = False,
-        **options: Any,
+        **options: Unpack[TopicOptions],
     ) -> Topic:
         """Create a topic.
 
@@ -346,6 +349,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
 
     # -- clients ---------------------------------------------------------------------------------------------
 
+    @typed_as(signatures.aio_producer)
     def producer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Producer:
         """Create a producer.
 
@@ -367,6 +371,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         self._producers[producer] = None
         return producer
 
+    @typed_as(signatures.aio_consumer)
     def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
         """Create a consumer. Call `assign()` on it or, if it has a `group_id`, `subscribe()`.
 
@@ -383,6 +388,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         blocking = self._blocking.consumer(config=config, **options)
         return self._adopt(lambda: blocking)
 
+    @typed_as(signatures.aio_consumer_group)
     def consumer_group(
         self,
         group_id: str,
@@ -405,6 +411,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         blocking = self._blocking.consumer_group(group_id, topics, config=config, **options)
         return ConsumerGroup(self._workers, blocking, self._adopt)
 
+    @typed_as(signatures.aio_share_group)
     def share_group(
         self,
         group_id: str,
@@ -423,6 +430,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         blocking = BlockingShareGroup(self._blocking, group_id, topics, config, options)
         return ShareGroup(self._workers, blocking, self._consumers.setdefault)
 
+    @typed_as(signatures.aio_process)
     async def process(
         self,
         group: ConsumerGroup,
@@ -436,6 +444,8 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         backoff: float | str | timedelta = BACKOFF,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
+        key_serializer: Any = None,
+        value_serializer: Any = None,
         producer: Mapping[str, Any] | None = None,
         **options: Any,
     ) -> Report:
@@ -460,14 +470,18 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
                 It doubles with each retry, up to one minute.
             dead_letters: A topic for the records that still fail; see `ConsumerGroup.run()`.
             stop_at_end: Whether to return once all records that existed at the start are processed.
-            producer: Options for the producers, such as `{"value_serializer": "json"}`.
+            key_serializer: The serializer for the keys of the output, including an input key that is kept.
+            value_serializer: The serializer for its values.
+            producer: Other options for the producers, such as `{"compression": "zstd"}`.
             **options: Options for the consumers.
 
         Returns:
             The throughput and latency of the run.
         """
         blocking_group: Any = group._blocking if isinstance(group, ConsumerGroup) else group
-        options["stop_at_end"] = stop_at_end
+        options.update(
+            stop_at_end=stop_at_end, key_serializer=key_serializer, value_serializer=value_serializer
+        )
         run = process_run(
             self._blocking,
             blocking_group,

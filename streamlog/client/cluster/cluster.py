@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import HasConnectors
@@ -26,6 +27,7 @@ from streamlog.client.cluster.sql import HasSql
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy
 from streamlog.client.lifeline import Lifeline
 from streamlog.client.retrying import retried
+from streamlog.client.signatures import typed_as
 from streamlog.client.suggestions import SuggestsNames, check_topic_options
 from streamlog.config import ConsumerConfig, ProducerConfig
 from streamlog.core.cluster.cluster_image import INTERNAL_TOPICS, SCHEDULE_PREFIX
@@ -37,7 +39,7 @@ if TYPE_CHECKING:
     from datetime import timedelta
     from pathlib import Path
 
-    from typing_extensions import Self
+    from typing_extensions import Self, Unpack
 
     from streamlog.broker.replication.network import Network
     from streamlog.client.cluster.registry import OpenCluster
@@ -49,6 +51,7 @@ if TYPE_CHECKING:
     from streamlog.client.producing.producer import Producer
     from streamlog.client.report import Report
     from streamlog.client.state_store import StateStore
+    from streamlog.config.keywords import TopicOptions
     from streamlog.record import Record
     from streamlog.storage.cleaner_report import CleanerReport
 
@@ -261,7 +264,7 @@ class Cluster(
         replication_factor: int | None = None,
         config: Mapping[str, Any] | None = None,
         exist_ok: bool = False,
-        **options: Any,
+        **options: Unpack[TopicOptions],
     ) -> Topic:
         """Create a topic.
 
@@ -334,6 +337,7 @@ class Cluster(
 
     # -- clients ---------------------------------------------------------------------------------------------
 
+    @typed_as(signatures.producer)
     def producer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Producer:
         """Create a producer.
 
@@ -369,6 +373,7 @@ class Cluster(
         self._producers.add(producer, handle, lifeline)
         return handle
 
+    @typed_as(signatures.consumer)
     def consumer(self, config: Mapping[str, Any] | None = None, **options: Any) -> Consumer:
         """Create a consumer.
 
@@ -405,6 +410,7 @@ class Cluster(
         self._consumers.add(consumer, handle, lifeline)
         return handle
 
+    @typed_as(signatures.consumer_group)
     def consumer_group(
         self,
         group_id: str,
@@ -455,6 +461,7 @@ class Cluster(
             lambda: OffsetHistory(self, group_id).forget(),
         )
 
+    @typed_as(signatures.process)
     def process(
         self,
         group: ConsumerGroup,
@@ -468,6 +475,8 @@ class Cluster(
         backoff: float | str | timedelta = BACKOFF,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
+        key_serializer: Any = None,
+        value_serializer: Any = None,
         producer: Mapping[str, Any] | None = None,
         **options: Any,
     ) -> Report:
@@ -496,7 +505,9 @@ class Cluster(
             dead_letters: A topic for the records that still fail, as in `ConsumerGroup.run`. A dead letter is
                 committed together with the offset of its record.
             stop_at_end: Return after processing the records that existed at the start.
-            producer: Options for the producers, such as `{"value_serializer": "json"}`.
+            key_serializer: The serializer for the keys of the output, including an input key that is kept.
+            value_serializer: The serializer for its values.
+            producer: Other options for the producers, such as `{"compression": "zstd"}`.
             **options: Consumer options for the members. See `ConsumerConfig`.
 
         Returns:
@@ -514,7 +525,9 @@ class Cluster(
         """
         from streamlog.client.groups.consumer_group import execute_run
 
-        options["stop_at_end"] = stop_at_end
+        options.update(
+            stop_at_end=stop_at_end, key_serializer=key_serializer, value_serializer=value_serializer
+        )
         policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
         run = self._process_run(group, handler, to, exactly_once, workers, policy, producer, options)
         return execute_run(group, run)
