@@ -14,7 +14,7 @@ from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.opening import reading
 from streamlog.cli.terminal import Terminal
 from streamlog.errors.wording import plural
-from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime import ThreadedRuntime, platform
 
 if TYPE_CHECKING:
     from streamlog.client.report import Report
@@ -196,7 +196,9 @@ def _run_in_process(found: list[Any], stop_at_end: bool, until_stdin_ends: bool)
 
     def watch_stdin() -> None:
         nonlocal stdin_closed
-        while os.read(0, 1):  # avoids `sys.stdin`, whose lock the interpreter needs at shutdown
+        # This avoids `sys.stdin`, whose lock the interpreter needs at shutdown. On Windows, a read that blocks would
+        # also block the loading of libraries.
+        while (platform.IS_WINDOWS and not platform.is_readable(0, 1)) or os.read(0, 1):
             pass
         stdin_closed = True
         changed.set()
