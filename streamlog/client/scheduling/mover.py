@@ -17,9 +17,9 @@ from streamlog import errors
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.scheduling.election import Election
-from streamlog.client.scheduling.index import Checkpoint, Index, find_topic
+from streamlog.client.scheduling.index import CANCELLED, Checkpoint, Index, find_topic
 from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, wall_us
-from streamlog.client.scheduling.transfer import LOGGER, Transfer
+from streamlog.client.scheduling.transfer import LOGGER, OvertakenError, Transfer
 from streamlog.client.transactions.transaction import FATAL
 from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import INFO, WARNING, Logger, Service, forks
@@ -130,7 +130,7 @@ class Mover:
             self.topic_id, self.error = topic_id, None
             return POLL_MS
         if self.index is None:
-            self.index = Index(self._cluster, self._name, has_values=True)
+            self.index = Index(self._cluster, self._name, is_of_mover=True)
         self.topic_id = topic_id
         if self._producer is None:
             self._producer = fencing_producer(self._cluster, self._name)
@@ -151,10 +151,15 @@ class Mover:
                 return MARKER_POLL_MS
             checkpoint, next_due_us = index.checkpoint, index.next_due_us()
             is_due = next_due_us is not None and next_due_us <= now_us
-            chosen = self._transfer.choose(index.due(now_us)) if is_due else []
+            has_work = is_due or (index.next_due_us(CANCELLED) or now_us) < now_us
+            chosen = self._transfer.choose(index.due(now_us), now_us) if has_work else []
         if chosen:
             confirm = partial(self._confirm, index, checkpoint)
-            self._required_offset = self._transfer.move(producer, chosen, checkpoint, confirm)
+            try:
+                self._required_offset = self._transfer.move(producer, chosen, checkpoint, confirm)
+            except OvertakenError:
+                self._required_offset = self._high_watermark()
+                return 0
         elif is_due:
             return POLL_MS  # their partitions are unavailable
         self.error, self._failures = None, 0

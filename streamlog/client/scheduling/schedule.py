@@ -5,20 +5,25 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.client.cluster.internals import backend_of, check_open, component_of, is_remote
+from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.retrying import retried
-from streamlog.client.scheduling.index import Index, find_topic, unreadable
+from streamlog.client.scheduling.index import Checkpoint, Entry, Index, find_topic, unreadable
 from streamlog.client.scheduling.mover import POLL_MS, Mover, fencing_producer, is_recoverable
-from streamlog.client.scheduling.stored import Summary, wall_us
+from streamlog.client.scheduling.recurrence import recurrence_of
+from streamlog.client.scheduling.stored import Job, Summary, key_of, new_id, wall_us
 from streamlog.client.scheduling.writer import Writer, checked_due_us
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.errors import (
     ClusterLockedError,
+    ConfigError,
     StreamlogError,
     StreamlogTimeoutError,
     TopicAuthorizationError,
@@ -28,8 +33,8 @@ from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import call_all, forks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
-    from datetime import datetime, timedelta
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from datetime import datetime, timedelta, tzinfo
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.cluster.cluster_image import TopicImage
@@ -37,7 +42,10 @@ if TYPE_CHECKING:
 ResultT = TypeVar("ResultT")
 EmptyT = TypeVar("EmptyT")
 PAUSE_MS_MAX: Final = 20
-STATUS_TIMEOUT_MS: Final = 60_000
+QUERY_TIMEOUT_MS: Final = 60_000
+PAGE_JOBS: Final = 500
+CANCELLED_US: Final = 60_000_000
+"""The record of a cancellation is kept this long, so that the mover removes many in one transaction."""
 
 
 class ScheduleStatus(msgspec.Struct, frozen=True):
@@ -79,19 +87,66 @@ class Schedule:
         partition: int | None = None,
         delay: float | str | timedelta | None = None,
         at: datetime | None = None,
+        job_id: str | None = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        every: float | str | timedelta | None = None,
         producer_options: Mapping[str, Any] | None = None,
         ends_with_topic: bool = False,
-    ) -> None:
-        """Store a record that is to be written to `topic` after `delay`, or at the time `at`."""
+    ) -> str:
+        """Store a record that is to be written to `topic` later, as `ShareGroup.schedule` does. Return its ID."""
         check_open(self._cluster)
         self._backend.check_may_write("scheduling a job")
-        due_us = checked_due_us(wall_us(self._runtime), delay, at)
+        if sum(when is not None for when in (delay, at, cron, every)) != 1:
+            allowed = "exactly one of delay, at, cron and every"
+            raise ConfigError(
+                f"schedule() takes {allowed}", option="delay", value=repr(delay), allowed=allowed
+            )
+        recurrence = recurrence_of(cron, timezone, every)
+        if job_id is None and recurrence is not None:
+            reject_argument(
+                "id", job_id, "a name for the periodic job, so that a restart does not add another"
+            )
+        job_id = new_id(self._runtime) if job_id is None else job_id
+        job_key, due_us = key_of(job_id), checked_due_us(wall_us(self._runtime), delay, at, recurrence)
         job = self._writer.job(topic, value, key, headers, partition, producer_options or {})
-        if ends_with_topic:
-            job = msgspec.structs.replace(job, topic_id=self._backend.topic(topic).topic_id)
-        self._writer.write(job, due_us)
+        if recurrence is not None:
+            declared = self._read(lambda index: index.entry(job_key).job, None)
+            if declared is not None and declared.recurrence == recurrence:
+                due_us = declared.due_us or due_us  # the job's progress still applies
+        topic_id = self._backend.topic(topic).topic_id if ends_with_topic else ""
+        self._writer.write(job_key, replace(job, topic_id=topic_id, due_us=due_us, recurrence=recurrence))
         if due_us < wall_us(self._runtime) + 1000 * POLL_MS:
             self._wake()
+        return job_id
+
+    def cancel(self, job_id: str) -> bool:
+        """Cancel a job, and return whether it was still waiting. `transfer` describes the race with the mover."""
+        check_open(self._cluster)
+        self._backend.check_may_write("cancelling a job")
+        key = key_of(job_id)
+
+        def checkpoint_if_waiting(index: Index) -> Checkpoint | None:
+            return index.checkpoint if index.entry(key).is_waiting else None
+
+        if (earlier := self._read(checkpoint_if_waiting, None)) is None:
+            return False
+        cancelled = Job("", 0, None, None, (), due_us=wall_us(self._runtime) + CANCELLED_US)
+        offset = self._writer.write(key, cancelled)
+        return self._read(lambda index: index.was_waiting(key, earlier, offset), False)
+
+    def entries(self) -> Iterator[Entry]:
+        """Iterate over the waiting jobs, earliest first. Those that are scheduled meanwhile are left out."""
+
+        def page_after(last: Entry | None, index: Index) -> list[Entry]:
+            return list(islice(index.waiting(last), PAGE_JOBS))
+
+        end, last = self._read(lambda index: index.checkpoint.position, 0), None
+        periodic: set[bytes] = set()
+        while page := self._read(partial(page_after, last), None):
+            yield from [entry for entry in page if entry.offset < end and entry.key not in periodic]
+            periodic.update(entry.key for entry in page if entry.job and entry.job.recurrence)
+            last = page[-1]
 
     def start(self) -> Callable[[], None]:
         """Move due jobs in the background, until every caller has called the function that it got."""
@@ -148,8 +203,7 @@ class Schedule:
                 index.checkpoint.count, index.due_count(wall_us(self._runtime)), next_due_ms
             )
 
-        deadline_ms = self._runtime.clock.monotonic_ms() + STATUS_TIMEOUT_MS
-        return self._query(status_of, ScheduleStatus(0, 0, None), deadline_ms, sees_all=False)
+        return self._query(status_of, ScheduleStatus(0, 0, None), self._deadline_ms(), sees_all=False)
 
     def delete(self) -> None:
         """Delete all waiting jobs and their topic. Idempotent."""
@@ -171,6 +225,14 @@ class Schedule:
         self._users.clear()
         self._stop(None)
         self._close_index()
+
+    def _deadline_ms(self) -> int:
+        return self._runtime.clock.monotonic_ms() + QUERY_TIMEOUT_MS
+
+    @retried
+    def _read(self, read: Callable[[Index], ResultT], empty: EmptyT) -> ResultT | EmptyT:
+        """Query an index that has every earlier change. A read-only cluster cannot wait for a transaction."""
+        return self._query(read, empty, self._deadline_ms(), sees_all=not self._backend.directory.read_only)
 
     def _wake(self) -> None:
         if (mover := self._mover) is not None:
@@ -233,5 +295,5 @@ class Schedule:
                 return None
             if mover.index is not None:
                 return mover.index
-        self._index = self._index or Index(self._cluster, self._name, has_values=False)
+        self._index = self._index or Index(self._cluster, self._name, is_of_mover=False)
         return self._index

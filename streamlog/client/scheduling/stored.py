@@ -5,33 +5,43 @@ start of the group id, with "-" for anything but ASCII letters and digits, and `
 hexadecimal digits of the id's SHA-256. The mover's transactional id, lock, state store and (on Kafka) consumer
 group have the same name.
 
-    record      key                                                        value
-    job         3 big-endian unsigned 64-bit integers: the due time and    `Job`, as a MessagePack array
-                the time of scheduling, in microseconds since the epoch,
-                and a random number
-    tombstone   the key of a job that was moved or postponed               null
-    summary     "summary"                                                  `Summary`, as a MessagePack array
+    record       key                                  value                  writer
+    job          0xFF, "j" and the job's ID           `Job`                  any process
+    cancelled    the same                             `Job` without a topic  any process
+    progress     0xFF, "p" and a periodic job's key   `Progress`             the mover
+    tombstone    any of those                         null                   the mover
+    summary      "summary"                            `Summary`              the mover
 
-One transaction writes due jobs to their topics, their tombstones and a summary. A job that its topic rejects
-is written to this topic again instead, under a later due time. Fields may be appended to both arrays.
+Values are MessagePack arrays, to which fields may be appended. A job can also have a key of three big-endian
+unsigned 64-bit integers: its due time and the time of scheduling, in microseconds since the epoch, and a random
+number. Its ID is then that key in hexadecimal.
+
+One transaction writes due jobs to their topics, their tombstones or progress, and a summary. A job that its
+topic rejects gets a later due time instead. Since only the mover writes tombstones, its summary can count them.
 """
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.producing.outgoing import headers_bytes
+from streamlog.client.scheduling.recurrence import Recurrence
+from streamlog.core.kafka_types import is_storable
 from streamlog.errors import InvalidRecordError, RecordTooLargeError
 
 if TYPE_CHECKING:
     from streamlog.config import TopicConfig
     from streamlog.runtime import Runtime
 
-JOB_KEY_BYTES: Final = 24
+JOB_PREFIX: Final = b"\xffj"
+PROGRESS_PREFIX: Final = b"\xffp"
+TIMED_KEY_BYTES: Final = 24
+ID_BYTES_MAX: Final = 255
 SUMMARY_KEY: Final = b"summary"
-DUE_US_MAX: Final = 2**62
 BATCH_OVERHEAD_BYTES: Final = 100
 """An allowance for the framing of a batch with one record."""
 REQUEST_BYTES_MAX: Final = 1 << 29
@@ -49,6 +59,14 @@ class Job(msgspec.Struct, frozen=True, array_like=True):
     postponements: int = 0
     topic_id: str = ""
     """If set, the job is dropped when its topic has been recreated."""
+    due_us: int | None = None
+    """The due time, or that of the first occurrence. None if it is in the key."""
+    recurrence: Recurrence | None = None
+
+    @property
+    def is_cancelled(self) -> bool:
+        """Whether this only replaces a cancelled job, until the mover removes it at `due_us`."""
+        return not self.topic
 
     @property
     def size_bytes(self) -> int:
@@ -71,6 +89,14 @@ class Job(msgspec.Struct, frozen=True, array_like=True):
             )
 
 
+class Progress(msgspec.Struct, frozen=True, array_like=True):
+    """The next occurrence of a periodic job. It has its own key, so that declaring the job cannot undo it."""
+
+    recurrence: Recurrence
+    due_us: int
+    postponements: int = 0
+
+
 class Summary(msgspec.Struct, frozen=True, array_like=True):
     """The state of the schedule after a transaction."""
 
@@ -79,22 +105,38 @@ class Summary(msgspec.Struct, frozen=True, array_like=True):
     """The number of jobs before `offset` that are still waiting."""
     enqueued: tuple[tuple[str, int, int], ...] = ()
     """The (topic, partition, offset) of the last job in each partition where it may not be readable yet."""
+    tombstones: int = 0
+    """The number of tombstones that have ever been written."""
 
 
 def wall_us(runtime: Runtime) -> int:
     return runtime.clock.wall_ns() // 1000
 
 
-def new_key(runtime: Runtime, due_us: int) -> bytes:
-    """Return a unique key for a job."""
-    parts = (due_us, wall_us(runtime), runtime.random.getrandbits(64))
-    return b"".join(max(0, part).to_bytes(8, "big") for part in parts)
+def new_id(runtime: Runtime) -> str:
+    """Return a unique ID for a job."""
+    return f"{wall_us(runtime) // 1000:011x}{runtime.random.getrandbits(52):013x}"
 
 
-def key_after(due_us: int) -> bytes:
-    """Return the bound below which the keys of all jobs that are due at this time sort."""
-    return (due_us + 1).to_bytes(8, "big")
+def key_of(job_id: object) -> bytes:
+    """Return the key of the job with an ID, or raise ConfigError."""
+    if not (isinstance(job_id, str) and is_storable(job_id) and 0 < len(job_id.encode()) <= ID_BYTES_MAX):
+        reject_argument("id", job_id, f"a string of 1 to {ID_BYTES_MAX} bytes")
+    is_timed = re.fullmatch("[0-4][0-9a-f]{47}", job_id)
+    return bytes.fromhex(job_id) if is_timed else JOB_PREFIX + job_id.encode()
 
 
-def due_us_of(key: bytes) -> int:
-    return int.from_bytes(key[:8], "big")
+def id_of(key: bytes) -> str:
+    return key.removeprefix(JOB_PREFIX).decode(errors="replace") if key.startswith(JOB_PREFIX) else key.hex()
+
+
+def is_job_key(key: bytes) -> bool:
+    return key.startswith(JOB_PREFIX) or (len(key) == TIMED_KEY_BYTES and key < b"\xff")
+
+
+def decoded_job(value: bytes) -> Job | None:
+    """Decode a job. Return None if the value is not one."""
+    try:
+        return msgspec.msgpack.decode(value, type=Job)
+    except (msgspec.DecodeError, UnicodeError):
+        return None

@@ -5,6 +5,10 @@
 
 One failed record fails the whole transaction. To find it, the next transaction has a single job, and the
 number doubles with each success.
+
+Other processes replace and cancel jobs without a lock, so the order of the schedule's log decides a race. The
+transaction first claims its jobs, by writing their tombstones or progress. If another record for one of them
+precedes the claims, it is aborted before anything is enqueued. A later record finds its job already enqueued.
 """
 
 from __future__ import annotations
@@ -13,20 +17,22 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog import errors
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.scheduling.index import find_topic, unreadable
-from streamlog.client.scheduling.stored import SUMMARY_KEY, Job, Summary, new_key, wall_us
+from streamlog.client.scheduling.stored import PROGRESS_PREFIX, SUMMARY_KEY, Job, Progress, Summary
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Iterator
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.producing.producer import Producer
-    from streamlog.client.scheduling.index import Checkpoint
+    from streamlog.client.scheduling.index import Checkpoint, Entry
     from streamlog.config import TopicConfig
+    from streamlog.core.cluster.cluster_image import TopicImage
 
 LOGGER: Final = "streamlog.schedule"
 JOBS_MAX: Final = 1_000
@@ -47,12 +53,17 @@ _REJECTIONS: Final = (
 class DueJob(NamedTuple):
     """A job that was chosen for a transaction."""
 
-    key: bytes
-    value: bytes
+    entry: Entry
     job: Job | None
-    """None if the value cannot be decoded or, without a problem, if the job is dropped."""
-    problem: str
-    """The reason for postponing the job, or "" to enqueue it."""
+    """The job to enqueue, or None if it is postponed or dropped."""
+    claims: list[tuple[bytes, bytes | None]]
+    """The keys and values of the records that change its entry."""
+    problem: str = ""
+    """The reason for postponing the job."""
+
+
+class OvertakenError(Exception):
+    """A chosen job was replaced or cancelled before it was claimed."""
 
 
 class Transfer:
@@ -65,62 +76,90 @@ class Transfer:
         self._rejected: dict[bytes, str] = {}
         self._skipped_until_ms: dict[tuple[str, int], int] = {}
 
-    def choose(self, due: Iterable[tuple[bytes, bytes]]) -> list[DueJob]:
+    def choose(self, due: Iterable[Entry], now_us: int) -> list[DueJob]:
         """Return the jobs for the next transaction."""
         chosen: list[DueJob] = []
         size_bytes, now_ms = 0, self._runtime.clock.monotonic_ms()
         image_of = cache(partial(find_topic, self._cluster))
         config_of = cache(self._config_of)
-        for key, value in due:
-            job, problem = None, self._rejected.get(key, "")
+        for entry in due:
+            job, problem = entry.job, self._rejected.get(entry.key, "")
+            assert job is not None  # others are never due
             try:
-                job = msgspec.msgpack.decode(value, type=Job)
-                if (
-                    image := image_of(job.topic)
-                ) is not None:  # it may have been recreated with fewer partitions
-                    job = msgspec.structs.replace(job, partition=job.partition % len(image.partitions))
-                target = job.topic, job.partition
-                if image is not None and job.topic_id not in ("", image.topic_id):
-                    job, problem = None, ""
+                image = None if job.is_cancelled else image_of(job.topic)
+                if job.is_cancelled or (image is not None and job.topic_id not in ("", image.topic_id)):
+                    chosen.append(DueJob(entry, None, _removal(entry)))
                 elif image is None:
                     problem = f"topic {job.topic!r} does not exist"
-                elif image.partitions[job.partition].leader < 0 or now_ms < self._skipped_until_ms.get(
-                    target, now_ms
-                ):
+                elif not self._is_available(image, job, now_ms):
                     continue
-                elif (config := config_of(job.topic)) is not None:
-                    job.check(config)
-            except (msgspec.DecodeError, UnicodeError, *_REJECTIONS) as error:
+                elif not problem:
+                    if (config := config_of(job.topic)) is not None:
+                        job.check(config)
+                    placed = replace(job, partition=_partition_in(image, job))
+                    chosen.append(DueJob(entry, placed, _after_enqueueing(entry, job, now_us)))
+            except (errors.ConfigError, *_REJECTIONS) as error:
                 problem = str(error)
-            chosen.append(DueJob(key, value, job, problem))
-            size_bytes += len(value)
+            if not chosen or chosen[-1].entry is not entry:
+                chosen.append(DueJob(entry, None, [_postponement(entry, job, now_us)], problem))
+            size_bytes += job.size_bytes
             if len(chosen) >= self._jobs_max or size_bytes >= BYTES_MAX:
                 break
         return chosen
 
+    def _is_available(self, image: TopicImage, job: Job, now_ms: int) -> bool:
+        number = _partition_in(image, job)
+        skipped_until_ms = self._skipped_until_ms.get((job.topic, number), now_ms)
+        return image.partitions[number].leader >= 0 and now_ms >= skipped_until_ms
+
     def move(
         self, producer: Producer, chosen: list[DueJob], checkpoint: Checkpoint, confirm: Callable[[], None]
     ) -> int:
-        """Move jobs that were chosen at `checkpoint`, and return the offset after the summary."""
+        """Move jobs that were chosen at `checkpoint`, and return the offset after the summary.
+
+        Raises:
+            OvertakenError: Nothing was moved, and the jobs must be chosen again.
+        """
         offsets = unreadable(self._cluster, checkpoint.summary)
-        postponed = [due for due in chosen if due.problem]
-        ready = {due.key: due.job for due in chosen if due.job and not due.problem}
+        claims = [claim for due in chosen for claim in due.claims]
+        tombstones = checkpoint.tombstones + sum(value is None for _, value in claims)
         with producer.transaction():
             confirm()
-            offsets |= self._enqueue(producer, ready)
-            for due in postponed:
-                self._postpone(producer, due)
-            producer.send_columns(self._name, [None] * len(chosen), [due.key for due in chosen], partition=0)
+            sends = [producer.send(self._name, value, key, partition=0) for key, value in claims]
+            changed = set(self._keys_of_others(checkpoint.position, {sent.result().offset for sent in sends}))
+            if any(due.entry.key in changed for due in chosen):
+                self._jobs_max = max(1, len(chosen) // 2)  # so that jobs which keep changing delay no others
+                raise OvertakenError
+            offsets |= self._enqueue(producer, {due.entry.key: due.job for due in chosen if due.job})
             enqueued = tuple((*target, offset) for target, offset in offsets.items())
-            summary = Summary(checkpoint.position, checkpoint.count - len(chosen), enqueued)
+            count = checkpoint.count - sum(
+                due.entry.is_waiting and due.claims[0][1] is None for due in chosen
+            )
+            summary = Summary(checkpoint.position, count, enqueued, tombstones)
             sent = producer.send(self._name, msgspec.msgpack.encode(summary), SUMMARY_KEY, partition=0)
-        self._jobs_max = min(2 * self._jobs_max, JOBS_MAX)
-        for topic, problem in {due.job and due.job.topic: due.problem for due in postponed}.items():
+        self._jobs_max, self._rejected = min(2 * self._jobs_max, JOBS_MAX), {}
+        problems = {due.entry.job.topic: due.problem for due in chosen if due.problem and due.entry.job}
+        for topic, problem in problems.items():
             message = (
                 "share group %r cannot enqueue scheduled jobs in %r, and keeps them for a later attempt: %s"
             )
             Logger(LOGGER).log(WARNING, message, self._group_id, topic, problem)
         return sent.result().offset + 1
+
+    def _keys_of_others(self, offset: int, own: set[int]) -> Iterator[bytes | None]:
+        """Yield the keys that other processes have written from `offset` up to the transaction's own records."""
+        last = max(own)
+        while offset < last:
+            if offset in own:
+                offset += 1
+                continue
+            records = self._cluster.topic(self._name)[0].read(offset, min(JOBS_MAX, last - offset))
+            if not records:
+                raise errors.OffsetNotAvailableError(f"topic {self._name!r} is unavailable or was truncated")
+            for record in records:
+                if record.offset < last and record.offset not in own:
+                    yield record.key
+            offset = records[-1].offset + 1
 
     def _config_of(self, topic: str) -> TopicConfig | None:
         try:
@@ -143,14 +182,31 @@ class Transfer:
                     self._skipped_until_ms[job.topic, job.partition] = until_ms
             raise errors.TransactionAbortableError(f"a job could not be enqueued: {error}") from error
 
-    def _postpone(self, producer: Producer, due: DueJob) -> None:
-        value, delay_ms = due.value, POSTPONE_MS_MAX
-        if due.job is not None:
-            count = due.job.postponements
-            value = msgspec.msgpack.encode(msgspec.structs.replace(due.job, postponements=count + 1))
-            delay_ms = min(POSTPONE_MS_MIN << min(count, 32), POSTPONE_MS_MAX)
-        key = new_key(self._runtime, wall_us(self._runtime) + 1000 * delay_ms)
-        producer.send(self._name, value, key, partition=0)
+
+def _partition_in(image: TopicImage, job: Job) -> int:
+    """Return a job's partition in a topic that may have been recreated with fewer."""
+    return job.partition % len(image.partitions)
+
+
+def _removal(entry: Entry) -> list[tuple[bytes, bytes | None]]:
+    keys = [entry.key] if entry.progress is None else [entry.key, PROGRESS_PREFIX + entry.key]
+    return [(key, None) for key in keys]
+
+
+def _after_enqueueing(entry: Entry, job: Job, now_us: int) -> list[tuple[bytes, bytes | None]]:
+    """Return the records that remove a job, or move it past all the occurrences that are due."""
+    if job.recurrence is None:
+        return _removal(entry)
+    progress = Progress(job.recurrence, job.recurrence.next_us(now_us, job.due_us or 0))
+    return [(PROGRESS_PREFIX + entry.key, msgspec.msgpack.encode(progress))]
+
+
+def _postponement(entry: Entry, job: Job, now_us: int) -> tuple[bytes, bytes]:
+    count = entry.progress.postponements if job.recurrence and entry.progress else job.postponements
+    due_us = now_us + 1000 * min(POSTPONE_MS_MIN << min(count, 32), POSTPONE_MS_MAX)
+    if job.recurrence is None:
+        return entry.key, msgspec.msgpack.encode(replace(job, postponements=count + 1, due_us=due_us))
+    return PROGRESS_PREFIX + entry.key, msgspec.msgpack.encode(Progress(job.recurrence, due_us, count + 1))
 
 
 def _send(producer: Producer, jobs: Iterable[Job]) -> dict[tuple[str, int], int]:

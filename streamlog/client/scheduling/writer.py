@@ -3,22 +3,23 @@
 from __future__ import annotations
 
 from collections import deque
-from datetime import datetime, timedelta, timezone
+from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.client.cluster.internals import backend_of
+from streamlog.client.groups.error_policy import reject_argument, seconds_of
 from streamlog.client.producing.checks import check_headers, check_size
 from streamlog.client.producing.outgoing import RECORD_OVERHEAD_BYTES
 from streamlog.client.producing.producer import Producer, serialized
 from streamlog.client.producing.producer import backend_of as producer_backend_of
 from streamlog.client.scheduling.index import find_topic
-from streamlog.client.scheduling.stored import DUE_US_MAX, REQUEST_BYTES_MAX, Job, new_key
+from streamlog.client.scheduling.recurrence import Recurrence, microseconds_of
+from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, Job
 from streamlog.client.serde import to_bytes
-from streamlog.config.durations import duration_ms
-from streamlog.errors import ConfigError, InvalidTopicError
+from streamlog.errors import InvalidTopicError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -31,31 +32,15 @@ ENVELOPE_BYTES: Final = 1_024
 _WRITING: Final = {"linger_ms": 0, "max_request_size": REQUEST_BYTES_MAX}
 
 
-def checked_due_us(now_us: int, delay: object, at: object) -> int:
-    """Return the due time in microseconds since the epoch, or raise ConfigError. A naive `at` is local time."""
-    if (delay is None) == (at is None):
-        allowed = "exactly one of delay and at"
-    elif at is not None:
-        if isinstance(at, datetime):
-            aware = at.astimezone() if at.utcoffset() is None else at
-            return (aware - datetime.fromtimestamp(0, timezone.utc)) // timedelta(microseconds=1)
-        allowed = "a datetime"
-    else:
-        seconds = duration_ms(delay, "delay") / 1000 if isinstance(delay, (str, timedelta)) else delay
-        if (
-            isinstance(seconds, (int, float))
-            and not isinstance(seconds, bool)
-            and 0 <= seconds * 1_000_000 < DUE_US_MAX
-        ):
-            return now_us + round(seconds * 1_000_000)
-        allowed = 'a finite number of seconds >= 0, a timedelta or a string such as "1h"'
-    option, value = ("delay", delay) if at is None else ("at", at)
-    raise ConfigError(
-        f"invalid {option}={value!r:.80} for schedule(): expected {allowed}",
-        option=option,
-        value=repr(value),
-        allowed=allowed,
-    )
+def checked_due_us(now_us: int, delay: object, at: object, recurrence: Recurrence | None) -> int:
+    """Return the first due time in microseconds since the epoch, or raise ConfigError."""
+    if recurrence is not None:
+        return recurrence.next_us(now_us, now_us)
+    if at is None:
+        return now_us + max(0, round(1_000_000 * seconds_of(delay, "delay")))
+    if not isinstance(at, datetime):
+        reject_argument("at", at, "a datetime")
+    return microseconds_of(at)
 
 
 class Writer:
@@ -89,11 +74,11 @@ class Writer:
         job.check(buffer.topic_config)
         return job
 
-    def write(self, job: Job, due_us: int) -> None:
-        """Store a job, and wait until all in-sync replicas have it."""
+    def write(self, key: bytes, job: Job) -> int:
+        """Store a job, wait until all in-sync replicas have it, and return its offset."""
         image = find_topic(self._cluster, self._name)
         if image is None or image.topic_id != self._checked_topic_id:
-            topics = DerivedTopics(self._cluster, [job.topic])
+            topics = DerivedTopics(self._cluster, [] if job.is_cancelled else [job.topic])
             if image is None:
                 topics.create(self._name, 1, COMPACTED)
             topics.check(self._name, COMPACTED)
@@ -103,7 +88,7 @@ class Writer:
         if size_bytes > producer_backend_of(producer).buffer_of(self._name).message_bytes_max:
             topic = self._cluster.topic(self._name)
             topic.alter_config({MESSAGE_BYTES: max(2 * size_bytes, int(topic.config[MESSAGE_BYTES]))})
-        producer.send(self._name, value, new_key(self._backend.runtime, due_us), partition=0).result()
+        return producer.send(self._name, value, key, partition=0).result().offset
 
     def _producer(self, options: dict[str, Any]) -> Producer:
         for known, producer in self._producers.copy():

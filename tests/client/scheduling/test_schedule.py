@@ -72,7 +72,7 @@ def test_records_arrive_unchanged_when_due(cluster, schedule, clock):
 
 
 def test_invalid_jobs_and_an_idle_mover_create_no_topic(cluster, schedule):
-    for delay in (None, -1, True, float("nan"), float("inf"), "soon"):
+    for delay in (None, True, float("nan"), float("inf"), "soon"):
         with pytest.raises(errors.ConfigError):
             schedule.add("jobs", delay=delay)
     for when in ({"at": 5}, {"at": datetime.now(timezone.utc), "delay": 0}):

@@ -1,0 +1,79 @@
+"""The times at which a periodic job is due."""
+
+from __future__ import annotations
+
+from datetime import datetime, timedelta, timezone, tzinfo
+from typing import Final
+
+import msgspec
+
+from streamlog.client.groups.error_policy import reject_argument, seconds_of
+
+EPOCH: Final = datetime.fromtimestamp(0, timezone.utc)
+MICROSECOND: Final = timedelta(microseconds=1)
+
+
+class Recurrence(msgspec.Struct, frozen=True, array_like=True):
+    """A cron expression with its time zone, or an interval. It is part of the stored format."""
+
+    cron: str = ""
+    timezone: str = ""
+    every_ms: int = 0
+
+    def next_us(self, after_us: int, anchor_us: int) -> int:
+        """Return the first occurrence after a time. Intervals are counted from `anchor_us`.
+
+        Raises:
+            ConfigError: The expression or the time zone is invalid.
+        """
+        if self.every_ms:
+            return after_us + 1000 * self.every_ms - (after_us - anchor_us) % (1000 * self.every_ms)
+        from cronsim import CronSim, CronSimError
+
+        reason = "it never matches"
+        try:
+            # In the hour that is repeated when daylight saving time ends, the first match can be in the past.
+            for occurrence in CronSim(self.cron, datetime_of(after_us).astimezone(_zone(self.timezone))):
+                if (due_us := microseconds_of(occurrence)) > after_us:
+                    return due_us
+        except CronSimError as error:
+            reason = str(error).lower()
+        reject_argument("cron", self.cron, "an expression such as '0 3 * * *'", f" ({reason})")
+
+
+def recurrence_of(cron: object, zone: object, every: object) -> Recurrence | None:
+    """Convert the arguments of `schedule`. Return None for a job that runs once."""
+    if cron is None:
+        if zone is not None:
+            reject_argument("timezone", zone, "None, unless cron is given")
+        if every is None:
+            return None
+        if (every_ms := round(1000 * seconds_of(every, "every"))) < 1:
+            reject_argument("every", every, "an interval of at least 1 ms")
+        return Recurrence(every_ms=every_ms)
+    if not isinstance(cron, str):
+        reject_argument("cron", cron, "an expression such as '0 3 * * *'")
+    name = "UTC" if zone is None or zone is timezone.utc else getattr(zone, "key", zone)
+    if not isinstance(name, str):
+        reject_argument("timezone", zone, "a name such as 'Europe/Berlin', or a ZoneInfo")
+    return Recurrence(" ".join(cron.split()), name)
+
+
+def datetime_of(time_us: int) -> datetime:
+    """Convert microseconds since the epoch to a time in UTC, or to the latest one that `datetime` has."""
+    return EPOCH + min(time_us * MICROSECOND, datetime.max.replace(tzinfo=timezone.utc) - EPOCH)
+
+
+def microseconds_of(time: datetime) -> int:
+    """Return the microseconds since the epoch. A naive time is local."""
+    return ((time.astimezone() if time.utcoffset() is None else time) - EPOCH) // MICROSECOND
+
+
+def _zone(name: str) -> tzinfo:
+    from zoneinfo import ZoneInfo
+
+    try:
+        return timezone.utc if name == "UTC" else ZoneInfo(name)
+    except (KeyError, ValueError, OSError):
+        hint = "; if this system has no time zone database, run pip install tzdata"
+        reject_argument("timezone", name, "a name such as 'Europe/Berlin'", hint)
