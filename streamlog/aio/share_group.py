@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypeVar, cast
+from itertools import islice
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from streamlog.aio.group import TaskRun
 from streamlog.aio.share_consumer import ShareCalls, ShareConsumer
+from streamlog.aio.time_limit import call_with_timeout
+from streamlog.client import signatures
 from streamlog.client.groups.consumer_group import stoppable
 from streamlog.client.groups.error_policy import BACKOFF
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
@@ -20,24 +23,29 @@ from streamlog.client.queues.share_group import (
     prepare_run,
     queue_policy,
 )
+from streamlog.client.queues.time_limit import timeout_ms_of
 from streamlog.client.queues.worker import LockKeeper, QueueWorker
 from streamlog.client.record_serdes import needs_record
+from streamlog.client.scheduling.schedule import PAGE_JOBS
+from streamlog.client.signatures import typed_as
+from streamlog.record import K_co, V_co, V_contra
 from streamlog.runtime.signals import task_ended_by_sigterm
 
 if TYPE_CHECKING:
-    from datetime import datetime, timedelta
+    from datetime import datetime, tzinfo
 
     from streamlog.aio.waiting import Workers
-    from streamlog.client.queues.job import Job, QueueStatus
+    from streamlog.client.queues.job import Job, QueueStatus, ScheduledJob
     from streamlog.client.queues.share_group import ShareGroup as BlockingGroup
     from streamlog.client.report import Report
+    from streamlog.config.durations import Seconds
     from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
-    from streamlog.record import TopicPartition
+    from streamlog.record import HeadersLike, TopicPartition
 
 T = TypeVar("T")
 
 
-class ShareGroup:
+class ShareGroup(Generic[K_co, V_co, V_contra]):
     """The asyncio version of `streamlog.ShareGroup`, which describes the arguments and errors.
 
     Get one with `cluster.share_group(...)`.
@@ -89,24 +97,50 @@ class ShareGroup:
     async def schedule(
         self,
         topic: str,
-        value: Any,
+        value: V_contra | None,
         key: Any = None,
         *,
-        delay: float | str | timedelta | None = None,
+        id: str | None = None,
+        delay: Seconds | None = None,
         at: datetime | None = None,
-        headers: Any = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        every: Seconds | None = None,
+        headers: HeadersLike | None = None,
         partition: int | None = None,
-    ) -> None:
-        """Store a job that is to be enqueued later, exactly once and never early.
+    ) -> str:
+        """Store a job that is to be enqueued later or periodically, exactly once, and return its ID.
 
         If the call is cancelled, the job may still be stored.
         """
-        await self._call(
+        return await self._call(
             lambda group: group.schedule(
-                topic, value, key, delay=delay, at=at, headers=headers, partition=partition
+                topic,
+                value,
+                key,
+                id=id,
+                delay=delay,
+                at=at,
+                cron=cron,
+                timezone=timezone,
+                every=every,
+                headers=headers,
+                partition=partition,
             )
         )
 
+    async def cancel(self, id: str) -> bool:
+        """Cancel a scheduled or periodic job, and return whether that prevented it."""
+        return await self._call(lambda group: group.cancel(id))
+
+    async def scheduled(self) -> AsyncIterator[ScheduledJob[K_co, V_co]]:
+        """Iterate with `async for` over the scheduled jobs that are not enqueued yet, earliest first."""
+        jobs = self._blocking.scheduled()
+        while page := await self._call(lambda _: list(islice(jobs, PAGE_JOBS))):
+            for job in page:
+                yield job
+
+    @typed_as(signatures.aio_share_group_consumer)
     def consumer(self, *, config: Mapping[str, Any] | None = None, **options: Any) -> ShareConsumer:
         """Create a consumer of the group's topics. Close it, or use it with `async with`."""
         parsed = consumer_config_of(self._blocking).replaced(options, config)
@@ -117,6 +151,7 @@ class ShareGroup:
         self._adopt(consumer)
         return consumer
 
+    @typed_as(signatures.aio_share_group_run)
     async def run(
         self,
         handler: Callable[[Job], Any],
@@ -124,7 +159,9 @@ class ShareGroup:
         workers: int = 1,
         on_error: str | Callable[[Job, Exception], Any] = "skip",
         retries: int | None = None,
-        backoff: float | str | timedelta = BACKOFF,
+        backoff: Seconds = BACKOFF,
+        max_backoff: Seconds | None = None,
+        timeout: Seconds | None = None,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
         **options: Any,
@@ -133,27 +170,30 @@ class ShareGroup:
 
         `handler` and `on_error` may be coroutine functions. Plain functions block the event loop while they
         run. Cancellation also cancels the running handlers, whose jobs return to the group without counting
-        an attempt. SIGTERM lets them finish, and then raises SystemExit from the event loop.
+        an attempt. SIGTERM lets them finish, and then raises SystemExit from the event loop. A handler that
+        exceeds `timeout` is cancelled at its current `await`, and its job counts as failed.
 
         Returns:
             The throughput and latency of the run.
         """
-        policy = queue_policy(on_error, retries, backoff, dead_letters)
+        policy = queue_policy(on_error, retries, backoff, dead_letters, max_backoff)
+        timeout_ms = timeout_ms_of(timeout)
         run = TaskRun(cast(Any, self._blocking), cast(Any, handler), workers, policy)
         async with task_ended_by_sigterm(run.stop):
-            await self._execute(run, {**options, "stop_at_end": stop_at_end})
+            await self._execute(run, timeout_ms, {**options, "stop_at_end": stop_at_end})
         return run.recorder.report()
 
-    async def _execute(self, run: TaskRun, options: dict[str, Any]) -> None:
+    async def _execute(self, run: TaskRun, timeout_ms: int | None, options: dict[str, Any]) -> None:
         with stoppable(run):
             make, take_turns = await self._call(
                 lambda group: (prepare_run(group, run.policy, options), members_take_turns(group))
             )
             keeper, turn = LockKeeper(self._blocking._backend.runtime), asyncio.Lock() if take_turns else None
             members = [self._member(consumer_config_of(self._blocking), make) for _ in range(run.workers)]
+            handler = run.handler if timeout_ms is None else partial(call_with_timeout, run, timeout_ms)
             try:
                 await run.run(
-                    members, lambda member: _TaskQueueWorker(run, member._calls, keeper, turn).work()
+                    members, lambda member: _TaskQueueWorker(run, handler, member._calls, keeper, turn).work()
                 )
             finally:
                 run.log.flush()
@@ -175,11 +215,16 @@ class _TaskQueueWorker(QueueWorker):
     awaited = (Awaitable,)
 
     def __init__(
-        self, run: TaskRun, calls: ShareCalls, keeper: LockKeeper, turn: asyncio.Lock | None
+        self,
+        run: TaskRun,
+        handler: Callable[[Job], Any],
+        calls: ShareCalls,
+        keeper: LockKeeper,
+        turn: asyncio.Lock | None,
     ) -> None:
         assert calls.blocking is not None  # `async with` has created it
         self._engine = share_engine_of(calls.blocking)
-        super().__init__(run, self._engine, keeper, nullcontext())
+        super().__init__(run, handler, self._engine, keeper, nullcontext())
         self._calls, self._turn, config = calls, turn or asyncio.Lock(), calls.blocking.config
         self._uses_registry = needs_record(config.key_deserializer) or needs_record(config.value_deserializer)
 

@@ -11,6 +11,7 @@ from streamlog.config import ISOLATION_LEVEL, OFFSET_RESET, ConsumerConfig
 from streamlog.config.option_rules import INT32_MAX, Choice, Flag, Integer, Maybe, Name, SerdeRule
 from streamlog.config.options import Role
 
+ATTEMPTS_MAX = 10_000
 _POSITIVE = Integer(1, INT32_MAX)
 
 
@@ -21,6 +22,7 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
     DOTTED: ClassVar[Mapping[str, str]] = {
         "auto_offset_reset": "share.auto.offset.reset",
         "dead_letters": "errors.deadletterqueue.topic.name",
+        "delete_finished": "streamlog.delete.finished",
         "delivery_count_limit": "share.delivery.count.limit",
         "heartbeat_interval_ms": "share.heartbeat.interval.ms",
         "isolation_level": "share.isolation.level",
@@ -30,7 +32,9 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
     }
     WITHOUT_EFFECT: ClassVar[tuple[str, ...]] = ("errors.deadletterqueue.copy.record.enable",)
 
-    delivery_count_limit: Annotated[int, Integer(1, 10_000), "Maximum number of attempts for a job."] = 5
+    delivery_count_limit: Annotated[
+        int, Integer(1, ATTEMPTS_MAX), "Maximum number of attempts for a job."
+    ] = 5
     dead_letters: Annotated[
         str | None, Maybe(Name()), "The topic for jobs that are rejected or reach the delivery limit."
     ] = None
@@ -58,6 +62,12 @@ class ShareGroupConfig(Role, frozen=True, kw_only=True):
         1_000
     )
 
+    delete_finished: Annotated[
+        bool,
+        Flag(),
+        "Delete the finished start of each partition, except records that another group has yet to read.",
+    ] = False
+
     def _checked(self, given: frozenset[str]) -> Self:
         if self.auto_offset_reset == "none":
             raise self.conflict(
@@ -79,7 +89,14 @@ class ShareConsumerConfig(Role, frozen=True, kw_only=True):
         (*ShareGroupConfig.DOTTED, *(name.replace(".", "_") for name in ShareGroupConfig.DOTTED.values())),
         "it applies to the whole group, so pass it to cluster.share_group",
     )
-    ARGUMENTS: ClassVar[tuple[str, ...]] = ("workers", "on_error", "backoff", *ShareGroupConfig.DOTTED)
+    ARGUMENTS: ClassVar[tuple[str, ...]] = (
+        "workers",
+        "on_error",
+        "backoff",
+        "max_backoff",
+        "timeout",
+        *ShareGroupConfig.DOTTED,
+    )
     WITHOUT_EFFECT: ClassVar[tuple[str, ...]] = ConsumerConfig.WITHOUT_EFFECT
 
     acknowledgement_mode: Annotated[

@@ -3,10 +3,14 @@
 Invariant: the delivery limit that is stored for a group is one more than `delivery_count_limit`. The extra
 delivery lets a member log, and write the letter of, a job whose last lock expired. Kafka's own dead letters
 (KIP-1191) are not used, because by default their topic's name must start with "dlq.".
+
+Kafka stores only the options that it knows, and its brokers cap the limit. `delete_finished`, and a limit that
+`retries` has raised, therefore belong to this connection. Attempts beyond the brokers' limit are made by copies.
 """
 
 from __future__ import annotations
 
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -19,11 +23,13 @@ from streamlog.backends.kafka.share_copies import retries_of
 from streamlog.backends.kafka.share_membership import KafkaShareMembership
 from streamlog.backends.kafka.share_pool import SharePool
 from streamlog.backends.kafka.share_progress import ShareProgress
-from streamlog.client.queues.job import QueueStatus
+from streamlog.client.queues.job import Job, QueueStatus
 from streamlog.client.scheduling.index import find_topic
 from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.group.group_events import DeleteGroup
-from streamlog.errors import ConfigError, GroupIdNotFoundError, UnsupportedOperationError
+from streamlog.core.share.share_events import ACCEPT
+from streamlog.errors import ConfigError, GroupIdNotFoundError, NonEmptyGroupError, UnsupportedOperationError
+from streamlog.errors.wording import plural
 from streamlog.runtime import WARNING, Logger
 
 if TYPE_CHECKING:
@@ -34,6 +40,7 @@ if TYPE_CHECKING:
 
 LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
 DEAD_LETTERS: Final = ShareGroupConfig.DOTTED["dead_letters"]
+DELETE_FINISHED: Final = ShareGroupConfig.DOTTED["delete_finished"]
 WORKER_RECORDS_MAX: Final = 32
 """The size of a worker's fetch, which the broker rounds up to whole batches."""
 
@@ -50,6 +57,8 @@ class KafkaShareGroups:
         self._pools: dict[object, SharePool] = {}
         self._declared: set[str] = set()
         """Kafka does not list a group until its first member joins."""
+        self._delete_finished: dict[str, str] = {}
+        self._attempts: dict[str, int] = {}
 
     def names(self) -> list[str]:
         responses = DirectRequests(self._connection).ask_brokers("ListGroups", 5, types_filter=["share"])
@@ -77,6 +86,8 @@ class KafkaShareGroups:
         config = ShareGroupConfig().with_stored(
             {name: options[name].value for name in names if options[name].value}
         )
+        if group_id in self._delete_finished:
+            config = config.with_stored({DELETE_FINISHED: self._delete_finished[group_id]})
         has_extra = bool(config.dead_letters) or (LIMIT in options and options[LIMIT].source == GROUP_SOURCE)
         return replace(config, delivery_count_limit=max(1, config.delivery_count_limit - has_extra))
 
@@ -95,7 +106,9 @@ class KafkaShareGroups:
         before = self.config(group_id)
         own = self._own_options(group_id)
         self._declared.add(group_id)
-        wanted = {**own, **changes}
+        if DELETE_FINISHED in changes:
+            self._delete_finished[group_id] = changes[DELETE_FINISHED] or "false"
+        wanted = {**own, **{name: value for name, value in changes.items() if name != DELETE_FINISHED}}
         wanted |= {name: value for name, value in defaults.items() if wanted.get(name) is None}
         if LIMIT in changes or DEAD_LETTERS in changes or (wanted != own and LIMIT not in own):
             limit = changes.get(LIMIT, before.delivery_count_limit) or ShareGroupConfig().delivery_count_limit
@@ -108,6 +121,9 @@ class KafkaShareGroups:
                 raise
             message = f"{error} The brokers must allow delivery_count_limit + 1"
             raise ConfigError(message, option="delivery_count_limit", value=changes.get(LIMIT)) from error
+
+    def allow_attempts(self, group_id: str, count: int) -> None:
+        self._attempts[group_id] = count
 
     def topics(self, group_id: str) -> list[str]:
         return sorted({tp.topic for tp in self._progress(group_id).stored()})
@@ -128,6 +144,34 @@ class KafkaShareGroups:
             members=len(progress.members()),
         )
 
+    def purge(self, group_id: str) -> int:
+        """Accept the jobs as the group's only member. The request that resets offsets also needs an empty group."""
+        if members := len(self._progress(group_id).members()):
+            raise NonEmptyGroupError(
+                f"share group {group_id!r} has {plural(members, 'live member')}; on Kafka, close them first",
+                group_id=group_id,
+                members=members,
+            )
+        retries = retries_of(self._cluster, group_id)
+        count = retries.status().count
+        retries.delete()
+        if not (topics := tuple(self.topics(group_id))):
+            raise UnsupportedOperationError(
+                f"Kafka does not know the topics of share group {group_id!r} until a consumer has joined it"
+            )
+        config = ShareConsumerConfig(stop_at_end=True)
+        jobs: list[Job] = []
+        with closing(self.join(group_id, topics, config, is_worker=False)) as member:
+            while not member.at_end:
+                delivery = member.exchange([(job, ACCEPT, 0) for job in jobs], config.max_poll_records)
+                if delivery.error is not None:
+                    raise delivery.error
+                jobs = [*delivery.jobs, *(job for job, _ in delivery.dead)]
+                count += len(jobs)
+                if not jobs:
+                    member.wait(1_000)
+        return count
+
     def delete(self, group_id: str) -> None:
         own = self._own_options(group_id)
         if group_id in self._connection.coordinator.names():
@@ -141,6 +185,8 @@ class KafkaShareGroups:
             if not own:  # until its first member joins, a group consists only of options
                 raise
         self._connection.alter_configs("GROUP", group_id, dict.fromkeys(own))
+        self._delete_finished.pop(group_id, None)
+        self._attempts.pop(group_id, None)
         retries_of(self._cluster, group_id).delete()
         if topics:
             message = (
@@ -163,7 +209,9 @@ class KafkaShareGroups:
             if is_first:
                 self._warn_of_missing_topics(pool)
             with pool.lock:
-                pool.config, records_max = group_config, config.max_poll_records
+                pool.deliveries_max, records_max = group_config.delivery_count_limit, config.max_poll_records
+                attempts = max(pool.deliveries_max, self._attempts.get(group_id, 0))
+                pool.config = replace(group_config, delivery_count_limit=attempts)
                 pool.connect(min(records_max, WORKER_RECORDS_MAX) if is_worker else records_max)
         except BaseException:
             self._leave(key)

@@ -99,9 +99,9 @@ class KafkaShareMembership:
             delivery.rejected.append(TopicPartition(job.topic, job.partition))
         elif outcome == REJECT:
             self._add_dead(held, "rejected by a consumer", delivery)
-        elif job.delivery_count >= limit or held.deliveries > limit:
+        elif job.delivery_count >= limit or held.deliveries > pool.deliveries_max:
             self._add_dead(held, f"released at the delivery limit of {limit}", delivery)
-        elif delay_ms:
+        elif delay_ms or pool.needs_copy(held):
             pool.delay(held, delay_ms, may_shorten=self._is_worker)
         else:
             pool.release(held, was_started=True)
@@ -122,7 +122,7 @@ class KafkaShareMembership:
             self._pause_ms = 1
             if pool.is_expired(held) or place_of(held.job) in self._held:
                 pool.release(held, was_started=False)
-            elif held.job.delivery_count > limit:
+            elif held.job.delivery_count > limit or pool.deliveries_max < min(limit, held.deliveries):
                 self._add_dead(held, f"not acknowledged at the delivery limit of {limit}", delivery)
             else:
                 self._held[place_of(held.job)] = held

@@ -23,6 +23,7 @@ import msgspec
 from confluent_kafka import KafkaError, KafkaException
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.backends.kafka.connection import LOGGER
 from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.partitions import record_of
@@ -93,6 +94,8 @@ class SharePool:
         config: ShareGroupConfig,
     ) -> None:
         self.group_id, self.topics, self.config, self.runtime = group_id, topics, config, connection.runtime
+        self.deliveries_max = config.delivery_count_limit
+        """The limit for one offset. That in `config`, for a job with all its copies, may be higher."""
         self.lock = self.runtime.lock()
         self.log = LimitedLog(LOGGER, f"share group {group_id!r}", self.runtime.clock)
         self.ready: deque[Held] = deque()
@@ -134,6 +137,12 @@ class SharePool:
 
     def is_expired(self, held: Held) -> bool:
         return self._now_ms() - held.since_ms >= self.config.record_lock_duration_ms
+
+    def needs_copy(self, held: Held) -> bool:
+        """Return whether a job may have more attempts than the brokers will deliver its offset."""
+        return (
+            self.deliveries_max < self.config.delivery_count_limit and held.deliveries >= self.deliveries_max
+        )
 
     # -- acquiring -------------------------------------------------------------------------------------------
 
@@ -245,15 +254,17 @@ class SharePool:
         known = held.job.delivery_count + was_started, held.is_suspect and not was_started
         delivery = (*place_of(held.job), held.deliveries + 1)
         self._released[delivery] = known
-        if held.deliveries > self.config.delivery_count_limit:
-            message = "%s is dropped without a dead letter, because Kafka will not deliver it again"
-            self.log.warn("lost jobs", message, describe_job(held.job))
+        if held.deliveries > self.deliveries_max:
+            place = describe_job(held.job)
+            message = f"{place} is dropped without a dead letter, because Kafka will not deliver it again"
+            remedy = "Increase record_lock_duration_ms, and allow the group to write copies to the topic"
+            pitfalls.warn("jobs-dropped", f"share group {self.group_id!r}", message, remedy=remedy)
         self.finish(held, RELEASE)
 
     def delay(self, held: Held, delay_ms: int, *, may_shorten: bool) -> None:
         """Release a job after a delay. If its copy fails, shorten the delay, or release it now and raise."""
         due_ms, lock_ms = self._now_ms() + delay_ms, self.config.record_lock_duration_ms
-        if delay_ms < HOLD_MS_MAX and due_ms < held.since_ms + lock_ms:
+        if delay_ms < HOLD_MS_MAX and due_ms < held.since_ms + lock_ms and not self.needs_copy(held):
             self._delayed.append((due_ms, held))
             return
         try:
@@ -339,12 +350,14 @@ class SharePool:
         self.commit_or_warn()
         failed = self._copy(locked)
         for held, _ in failed:
-            if held.deliveries > limit and not self._is_closing:
+            if held.deliveries > self.deliveries_max and not self._is_closing:
                 self.ready.appendleft(replace(held, is_kept=True))
             else:
                 self.release(held, was_started=False)
         if last := [
-            (held, error) for held, error in failed if max(held.deliveries, held.job.delivery_count) >= limit
+            (held, error)
+            for held, error in failed
+            if held.deliveries >= self.deliveries_max or held.job.delivery_count >= limit
         ]:
             message = "%s at the delivery limit will be dead to any other run or consumer: %s"
             self.log.warn("last deliveries", message, plural(len(last), "unfinished job"), last[0][1])

@@ -13,7 +13,7 @@ from streamlog.client.queues.job import QueueStatus
 from streamlog.client.retrying import retried
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.readonly.share_groups import stored_share_groups
-from streamlog.cluster.share_groups import call, group_names, start_event
+from streamlog.cluster.share_groups import call, group_names, log_range, start_event
 from streamlog.config.share_config import ShareGroupConfig
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.core.share import share_events as events
@@ -78,6 +78,9 @@ class LocalShareGroups:
         if (start := start_event(self._brokers, settings, topics)) is not None:
             call(self._brokers, group_id, start)
 
+    def allow_attempts(self, group_id: str, count: int) -> None:
+        self.declare(group_id, (), {ShareGroupConfig.DOTTED["delivery_count_limit"]: str(count)}, {})
+
     def config(self, group_id: str) -> ShareGroupConfig:
         return ShareGroupConfig().with_stored(self.describe(group_id).settings.options)
 
@@ -136,6 +139,15 @@ class LocalShareGroups:
             count += len(records)
             timestamp = (unfinished or records)[0].timestamp if unfinished or records else -1
         return count + max(0, view.high_watermark - offset), timestamp
+
+    def purge(self, group_id: str) -> int:
+        level, ranges = self.config(group_id).isolation_level, []
+        for tp in self.offsets(group_id):
+            partition = self._backend.partition(*tp)
+            ranges.append(log_range(partition, settled_view_of(partition), level))
+        status = self.status(group_id, None)
+        call(self._brokers, group_id, events.SkipJobs(ranges))
+        return status.waiting + status.delayed
 
     def delete(self, group_id: str) -> None:
         call(self._brokers, group_id, events.DeleteShareGroup())

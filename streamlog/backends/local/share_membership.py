@@ -180,6 +180,7 @@ class LocalShareMembership:
             }
             delivery.rejected += [tp for tp in reply.rejected if tp in final]
         delivery.missed += reply.missed
+        delivery.losses += reply.losses
         for acquired in reply.acquired:
             self._read(acquired, delivery)
         return reply

@@ -8,6 +8,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.cluster.flow_registry import Component, FlowStep, components
+from streamlog.client.cluster.queue_reports import queue_names
+from streamlog.errors import StreamlogError
 from streamlog.runtime.activity import PROCESS
 
 if TYPE_CHECKING:
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 __all__ = ["Flow", "FlowEdge", "FlowNode", "FlowStep", "flow_of"]
 
 _CONNECTOR_TOPICS: Final = ("connect-offsets", "connect-status", "connect-configs")
+_QUEUES_TIMEOUT_MS: Final = 2_000
 
 
 class FlowNode(msgspec.Struct, frozen=True):
@@ -23,8 +26,9 @@ class FlowNode(msgspec.Struct, frozen=True):
 
     Attributes:
         id: The kind and the name, such as `"topic:orders"`. Edges refer to nodes by this id.
-        kind: `"topic"`, `"producer"`, `"application"`, `"query"`, `"source"`, `"sink"` or `"group"`.
-        name: The name of the topic, application, query, connector or group, or the producer's client id.
+        kind: `"topic"`, `"producer"`, `"application"`, `"query"`, `"source"`, `"sink"`, `"group"` or
+            `"queue"`.
+        name: The name of the topic, application, query, connector, group or queue, or the producer's client id.
         detail: A short description, or an empty string.
         group: The consumer group whose offsets give this node's lag.
         is_internal: Whether it is a topic that streamlog manages, such as a changelog.
@@ -82,6 +86,7 @@ def flow_of(cluster: Cluster, produced: Iterable[tuple[str, str, int]]) -> Flow:
     handlers = {component.name: component for component in stored if component.kind == "group"}
     parts = [component for component in stored if component.kind != "group"]
     parts += [_group(cluster, name, handlers.get(name)) for name in groups if name not in described]
+    parts += _queues(cluster)
     internal = {topic for part in parts for topic in part.internal}
     internal.update(topic for topic in topics if topic.startswith("_") or topic in _CONNECTOR_TOPICS)
     nodes = {
@@ -117,6 +122,21 @@ def _group(cluster: Cluster, name: str, handler: Component | None) -> Component:
     inputs = sorted({*group.topics, *(partition.topic for partition in group.offsets())})
     known = handler or Component(kind="group", name=name, group=name)
     return msgspec.structs.replace(known, inputs=tuple(inputs))
+
+
+def _queues(cluster: Cluster) -> list[Component]:
+    """Describe the share groups, or none if they cannot be read, as on an older Kafka cluster."""
+
+    def describe(name: str) -> Component:
+        group = cluster.share_group(name)
+        return Component(
+            kind="queue", name=name, inputs=tuple(group.topics), dead_letters=group.config.dead_letters
+        )
+
+    try:
+        return [describe(name) for name in queue_names(cluster, _QUEUES_TIMEOUT_MS)]
+    except StreamlogError:
+        return []
 
 
 def _edges(node: str, part: Component) -> Iterator[FlowEdge]:

@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
+from importlib import import_module
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from streamlog.client.cluster.internals import backend_of, component_of, is_remote, runtime_of
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
-from streamlog.errors import StreamlogError, StreamlogTimeoutError
+from streamlog.errors import AuthorizationError, StreamlogError, StreamlogTimeoutError
 from streamlog.metrics import Reading, full_name
 from streamlog.runtime import WARNING, Logger
 
@@ -27,6 +28,8 @@ T = TypeVar("T")
 MBEAN: Final = "kafka.coordinator.group:type=Queue"
 METRICS_TIMEOUT_MS: Final = 2_000
 COUNTS: Final = ("waiting", "running", "delayed", "dead", "members")
+OPERATIONS: Final = "streamlog.client.queues.operations"
+"""It builds on this package, so it is imported by name."""
 
 
 class QueueReport(msgspec.Struct, frozen=True):
@@ -42,6 +45,8 @@ class QueueReport(msgspec.Struct, frozen=True):
     oldest_age: float | None = None
     members: int | None = None
     error: str | None = None
+    failed: int | None = None
+    """The number of dead letters that have been neither retried nor purged, if the queue keeps any."""
 
 
 def queue_names(cluster: Cluster, timeout_ms: int) -> list[str]:
@@ -60,7 +65,10 @@ def queue_reports(cluster: Cluster, names: Iterable[str], timeout_ms: int) -> li
     def report(name: str) -> QueueReport:
         group = cluster.share_group(name)
         status = msgspec.structs.asdict(group.status())
-        return QueueReport(name, group.topics, group.config.dead_letters, **status)
+        if (letters := group.config.dead_letters) is not None:
+            with suppress(AuthorizationError):
+                status["failed"] = len(import_module(OPERATIONS).failed_positions(cluster, name, letters))
+        return QueueReport(name, group.topics, letters, **status)
 
     results = call_within(cluster, {name: partial(report, name) for name in names}, timeout_ms)
     return [
@@ -76,6 +84,7 @@ def queue_readings(cluster: Cluster) -> Iterator[Reading]:
         for report in queue_reports(cluster, names, METRICS_TIMEOUT_MS):
             if report.error is None:
                 values = {name: getattr(report, name) for name in COUNTS}
+                values["failed"] = report.failed or 0
                 values["oldest-age-seconds"] = report.oldest_age or 0.0
                 yield full_name(MBEAN, {"group": report.queue}), values
             else:

@@ -24,7 +24,8 @@ BACKOFF: Final = 0.1
 BACKOFF_MS_MAX: Final = 60_000
 """The default of `max_backoff`. A longer initial delay stays as it is."""
 BACKOFF_SECONDS_LIMIT: Final = 86_400
-SECONDS_MAX: Final = 1_000 * 365 * 86_400
+SECONDS_MAX: Final = 2**62 // 1_000_000
+"""Keeps a time in microseconds within 64 bits."""
 LETTER_BYTES_MAX: Final = 16 * 1024 * 1024
 """The size limit of a dead letter: enough for the largest record plus the error headers."""
 
@@ -135,8 +136,7 @@ def seconds_of(duration: object, option: str) -> float:
         duration = (-1 if text[:1] == "-" else 1) * duration_ms(text.removeprefix("-"), option) / 1000
     seconds = duration.total_seconds() if isinstance(duration, timedelta) else duration
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not abs(seconds) < SECONDS_MAX:
-        allowed = 'seconds, a timedelta or a string such as "1h", of less than 1,000 years'
-        reject_argument(option, duration, allowed)
+        reject_argument(option, duration, 'a finite number of seconds, a timedelta or a string such as "1h"')
     return seconds
 
 

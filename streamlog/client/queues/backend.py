@@ -11,6 +11,7 @@ if TYPE_CHECKING:
 
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+    from streamlog.core.share.share_events import Loss
     from streamlog.errors import StreamlogError
     from streamlog.record import TopicPartition
 
@@ -29,6 +30,7 @@ class Delivery(msgspec.Struct):
     missed: int = 0
     compacted: int = 0
     """The number of jobs that were delivered before, and are no longer in their log."""
+    losses: list[Loss] = []
     error: StreamlogError | None = None
     """Why other jobs could not be read."""
 
@@ -78,6 +80,9 @@ class ShareGroups(Protocol):
     ) -> None:
         """Change a group's options, set `defaults` for those without a value, and start the new topics."""
 
+    def allow_attempts(self, group_id: str, count: int) -> None:
+        """Raise the delivery limit for the workers that join afterwards."""
+
     def config(self, group_id: str) -> ShareGroupConfig: ...
 
     def topics(self, group_id: str) -> list[str]:
@@ -88,6 +93,9 @@ class ShareGroups(Protocol):
 
     def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
         """Count the jobs in some or all of a group's topics. Scheduled jobs are not in them yet."""
+
+    def purge(self, group_id: str) -> int:
+        """Finish the jobs that wait for a consumer or a retry without running them, and return their number."""
 
     def delete(self, group_id: str) -> None: ...
 

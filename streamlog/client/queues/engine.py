@@ -19,7 +19,7 @@ from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.groups.resent_copies import record_for
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
-from streamlog.core.share.share_events import ACCEPT, RETURN
+from streamlog.core.share.share_events import ACCEPT, RETURN, Loss
 from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
@@ -62,6 +62,8 @@ class ShareEngine:
         self.fetched: deque[Job] = deque()
         self.fetched_us = self.missed = 0
         self.closed = False
+        self.warns_of_drops = True
+        """False if an `on_error` function receives the jobs that die."""
         self._cluster = cluster
         self._lock = client_lock(runtime_of(cluster))
         self._outcomes: deque[Outcome] = deque()
@@ -180,13 +182,13 @@ class ShareEngine:
             self.fetched_us, self._fetched_count = self.clock.monotonic_us(), len(delivery.jobs)
         self.fetched.extend(delivery.jobs)
         self.missed += delivery.missed
+        for loss in delivery.losses:
+            self._warn(loss)
         if delivery.compacted:
             self.missed += delivery.compacted
             jobs = plural(delivery.compacted, "job")
             message = f"compaction removed {jobs} that had failed, before a retry or dead letter"
-            pitfalls.warn(
-                "failed-jobs-compacted", f"share group {self.group_id!r}", message, count=delivery.compacted
-            )
+            self._warn(Loss("failed-jobs-compacted", message, delivery.compacted))
         if delivery.dead:
             self._write_letters(
                 [(job, errors.get(place_of(job)) or JobFailedError(cause)) for job, cause in delivery.dead]
@@ -194,6 +196,10 @@ class ShareEngine:
         if delivery.error is not None:
             raise delivery.error
         return delivery.rejected
+
+    def _warn(self, loss: Loss) -> None:
+        if self.warns_of_drops or loss.name != "jobs-dropped":
+            pitfalls.warn(loss.name, f"share group {self.group_id!r}", loss.message, count=loss.count)
 
     def write_waiting_letters(self) -> None:
         """Write the letters of the group's dead jobs, without taking any other jobs."""
@@ -213,6 +219,8 @@ class ShareEngine:
         for job, error in dead:
             place, reason = describe_job(job), describe_error(error)
             self.log.error("dead letters", "%s failed and %s: %s", place, destination, reason, exc_info=error)
+            if topic is None:
+                self._warn(Loss("jobs-dropped", f"dropped {place} without a dead letter: {reason}", 1))
 
     def _letters_in(self, topic: str) -> DeadLetters:
         if self._letters is None or self._letters.topic != topic:

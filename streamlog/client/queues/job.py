@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from datetime import datetime, timedelta
+from typing import Generic
+
 import msgspec
 
-from streamlog.record import K_co, Record, V_co
+from streamlog.record import Headers, K_co, Record, V_co
 
 
 class Job(Record[K_co, V_co], frozen=True):
@@ -17,6 +20,32 @@ class Job(Record[K_co, V_co], frozen=True):
     delivery_count: int = 1
 
 
+class ScheduledJob(msgspec.Struct, Generic[K_co, V_co], frozen=True):
+    """A job that `ShareGroup.schedule` has stored, and that is not enqueued yet.
+
+    Attributes:
+        id: The ID, for `ShareGroup.cancel`.
+        due: The time at which it is next due, in UTC.
+        topic: The topic that it will be written to.
+        value: Its value, after the group's `value_deserializer`.
+        key: Its key, after the group's `key_deserializer`.
+        headers: Its headers.
+        cron: The expression of a periodic job.
+        timezone: The name of the time zone of `cron`.
+        every: The interval of a periodic job.
+    """
+
+    id: str
+    due: datetime
+    topic: str
+    value: V_co
+    key: K_co
+    headers: Headers = ()
+    cron: str | None = None
+    timezone: str | None = None
+    every: timedelta | None = None
+
+
 class QueueStatus(msgspec.Struct, frozen=True):
     """The jobs of a share group, by state. A figure that the cluster does not report is `None`.
 
@@ -26,7 +55,8 @@ class QueueStatus(msgspec.Struct, frozen=True):
         running: The jobs that consumers hold.
         delayed: The jobs that are scheduled for later or wait for the end of their backoff.
         dead: The jobs that were ever rejected or reached the delivery limit.
-        oldest_age: The age in seconds of the oldest unfinished job in the topics, or `None` if there is none.
+        oldest_age: The age in seconds of the oldest unfinished job, or `None` if there is none. That of a
+            scheduled job starts when it is due.
         members: The number of consumers.
     """
 

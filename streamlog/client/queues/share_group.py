@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from datetime import timedelta
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Generic, cast
 
@@ -16,25 +17,32 @@ from streamlog.client.consuming.assignment import checked_topics
 from streamlog.client.groups.consumer_group import HandlerGroup, check_letters_unread, stoppable
 from streamlog.client.groups.error_policy import BACKOFF, ErrorPolicy, reject_argument
 from streamlog.client.queues.engine import ShareEngine
+from streamlog.client.queues.job import ScheduledJob
 from streamlog.client.queues.share_consumer import ShareConsumer, share_engine_of
+from streamlog.client.queues.time_limit import timeout_ms_of
+from streamlog.client.queues.trimming import start_trimming
 from streamlog.client.queues.worker import QueueRun
+from streamlog.client.record_serdes import bound_deserializer, record_deserializer
+from streamlog.client.scheduling.recurrence import Recurrence, datetime_of
 from streamlog.client.scheduling.schedule import schedule_of
+from streamlog.client.scheduling.stored import id_of
 from streamlog.client.signatures import typed_as
 from streamlog.config import ProducerConfig
 from streamlog.config.option_rules import INT32_MAX
-from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
+from streamlog.config.share_config import ATTEMPTS_MAX, ShareConsumerConfig, ShareGroupConfig
 from streamlog.core.kafka_types import is_storable
 from streamlog.errors import ConfigError, DiskFullError, InvalidGroupIdError, ReadOnlyError, StoreFullError
-from streamlog.record import K_co, V_co, V_contra
+from streamlog.record import K_co, Record, V_co, V_contra
 from streamlog.runtime.signals import ended_by_sigterm
 
 if TYPE_CHECKING:
-    from datetime import datetime, timedelta
+    from datetime import datetime, tzinfo
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.queues.backend import ShareGroups
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.client.report import Report
+    from streamlog.config.durations import Seconds
     from streamlog.record import HeadersLike, TopicPartition
 
 DEFAULTS: Final = {"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
@@ -129,10 +137,15 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         scheduled = schedule_of(self._cluster, self.group_id).status()
         status = self._groups.status(self.group_id, self._topics)
         later = scheduled.count - scheduled.due_count
+        if scheduled.due_count and scheduled.next_due_ms is not None:
+            overdue = (runtime_of(self._cluster).clock.wall_ms() - scheduled.next_due_ms) / 1000
+            status = replace(status, oldest_age=max(overdue, status.oldest_age or 0.0))
         return replace(status, waiting=status.waiting + scheduled.due_count, delayed=status.delayed + later)
 
     def delete(self) -> None:
         """Delete the group with its progress, its options and its scheduled jobs.
+
+        The topics keep their records, so a new group runs the finished jobs again.
 
         Raises:
             NonEmptyGroupError: The group has live members.
@@ -150,32 +163,47 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         value: V_contra | None,
         key: Any = None,
         *,
-        delay: float | str | timedelta | None = None,
+        id: str | None = None,
+        delay: Seconds | None = None,
         at: datetime | None = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        every: Seconds | None = None,
         headers: HeadersLike | None = None,
         partition: int | None = None,
-    ) -> None:
-        """Store a job that is to be enqueued later, exactly once and never early.
+    ) -> str:
+        """Store a job that is to be enqueued later or periodically, exactly once and never early.
 
         The job is stored when the call returns. Any open consumer of the group enqueues the jobs that are due.
+        Scheduling a periodic job again with the same times keeps its next occurrence. The occurrences that
+        are missed while no consumer is open become one.
 
         Args:
             topic: The topic to write the job to.
             value: The job's value, for the `value_serializer` that was passed to `Cluster.share_group`.
             key: Its key.
-            delay: The time until the job is due, as seconds, a `timedelta` or a string such as `"1h"`.
-            at: The time at which it is due, instead of `delay`.
+            id: Its ID, of up to 255 bytes. It replaces a scheduled job of the group that has this ID.
+                Periodic jobs require one. Defaults to a new, unique ID.
+            delay: The time until the job is due, as seconds, a `timedelta` or a string such as `"1h"`. A
+                negative one means now.
+            at: The time at which it is due.
+            cron: A cron expression for a periodic job, such as `"0 3 * * *"`.
+            timezone: The time zone of `cron`, such as `"Europe/Berlin"`. Defaults to UTC.
+            every: The interval of a periodic job, which is first due one interval from now.
             headers: Its headers, as for `Producer.send`.
             partition: Its partition. By default, the partitioner chooses one.
 
+        Returns:
+            The job's ID.
+
         Raises:
-            ConfigError: Not exactly one of `delay` and `at` is given, or it is invalid.
+            ConfigError: Not exactly one of `delay`, `at`, `cron` and `every` is given, or an argument is invalid.
             UnknownTopicOrPartitionError: The topic or the partition does not exist.
         """
         self._subscription()
         if not self._is_declared:
             declare(self)
-        schedule_of(self._cluster, self.group_id).add(
+        return schedule_of(self._cluster, self.group_id).add(
             topic,
             value,
             key,
@@ -183,8 +211,57 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
             partition=partition,
             delay=delay,
             at=at,
+            job_id=id,
+            cron=cron,
+            timezone=timezone,
+            every=every,
             producer_options=self._producer_options,
         )
+
+    def cancel(self, id: str) -> bool:
+        """Cancel a scheduled job, or all further occurrences of a periodic one.
+
+        Args:
+            id: The ID that `schedule` returned.
+
+        Returns:
+            Whether the call prevented the job. False if it is unknown, or was already enqueued or cancelled.
+        """
+        return schedule_of(self._cluster, self.group_id).cancel(id)
+
+    def scheduled(self) -> Iterator[ScheduledJob[K_co, V_co]]:
+        """Iterate over the scheduled jobs that are not enqueued yet, earliest first.
+
+        Yields:
+            Each job with its ID and due time.
+
+        Raises:
+            DeserializationError: One of the group's deserializers fails on a job.
+        """
+        key_of, value_of = (
+            record_deserializer(
+                bound_deserializer(getattr(self._consumer_config, name), name, self._cluster), name
+            )
+            for name in ("key_deserializer", "value_deserializer")
+        )
+        for entry in schedule_of(self._cluster, self.group_id).entries():
+            job = entry.job
+            assert job is not None
+            record: Record = Record(
+                job.topic, job.partition, key=job.key, value=job.value, headers=job.headers
+            )
+            recurrence = job.recurrence or Recurrence()
+            yield ScheduledJob(
+                id_of(entry.key),
+                datetime_of(entry.due_us),
+                job.topic,
+                value_of(record) if value_of else record.value,
+                key_of(record) if key_of else record.key,
+                job.headers,
+                recurrence.cron or None,
+                recurrence.timezone or None,
+                timedelta(milliseconds=recurrence.every_ms) or None,
+            )
 
     @typed_as(signatures.share_group_consumer)
     def consumer(self, *, config: Mapping[str, Any] | None = None, **options: Any) -> ShareConsumer:
@@ -223,6 +300,8 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         on_close.append(before_closing(cluster, consumer.close))
         try:
             on_close.append(schedule.start())
+            if share_engine_of(consumer).membership.group_config.delete_finished:
+                on_close.append(start_trimming(cluster, self.group_id))
             if config.stop_at_end:
                 schedule.move_due(config.default_api_timeout_ms)
         except (DiskFullError, StoreFullError) as error:  # the jobs in the topics can still run
@@ -240,7 +319,9 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         workers: int = 1,
         on_error: str | Callable[[Job, Exception], Any] = "skip",
         retries: int | None = None,
-        backoff: float | str | timedelta = BACKOFF,
+        backoff: Seconds = BACKOFF,
+        max_backoff: Seconds | None = None,
+        timeout: Seconds | None = None,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
         **options: Any,
@@ -248,8 +329,9 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         """Call `handler(job)` for every job, at least once and in no particular order.
 
         A job is accepted when the handler returns. If it raises an exception, the job is released for a later
-        attempt, and other jobs continue. Locks are renewed while the handler runs. Block until `stop()`,
-        Ctrl-C, SIGTERM or an error, and finish the current jobs first, as `ConsumerGroup.run` does.
+        attempt, and other jobs continue. It can raise `Retry` to choose the delay, or `Reject` to give up.
+        Locks are renewed while the handler runs. Block until `stop()`, Ctrl-C, SIGTERM or an error, and finish
+        the current jobs first, as `ConsumerGroup.run` does.
 
         Args:
             handler: A function that takes a `Job`. For coroutine functions, use `streamlog.aio`.
@@ -258,10 +340,13 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
                 makes it a dead job. So does `"raise"` if the group has dead letters; otherwise it ends the run,
                 and the job stays in the queue. A function is called as `on_error(job, exception)` before the
                 job dies, and may raise to end the run instead.
-            retries: The number of attempts after the first. It must be less than `delivery_count_limit`, and
-                defaults to all that the limit allows.
+            retries: The number of attempts after the first. It defaults to all that `delivery_count_limit`
+                allows. A higher number raises that limit, unless you have passed it to `Cluster.share_group`.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
-                It doubles with each retry, up to one minute.
+                It doubles with each retry, up to `max_backoff`.
+            max_backoff: The longest delay. Defaults to one minute.
+            timeout: The time after which a job counts as failed with `TimeoutError`, and is logged with the
+                handler's stack. A thread cannot be stopped, so that call continues in the background.
             dead_letters: Set the group's `dead_letters` option.
             stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or dead,
                 which includes waiting for their retries.
@@ -273,11 +358,12 @@ class ShareGroup(HandlerGroup, Generic[K_co, V_co, V_contra]):
         Raises:
             ConfigError: An argument is invalid, or the group has no topics.
         """
-        policy = queue_policy(on_error, retries, backoff, dead_letters)
+        policy = queue_policy(on_error, retries, backoff, dead_letters, max_backoff)
+        timeout_ms = timeout_ms_of(timeout)
         run = QueueRun(backend_of(self._cluster), cast(Any, self), cast(Any, handler), workers, policy, {})
         with ended_by_sigterm(run.stop), stoppable(run):
             make_member = prepare_run(self, policy, {**options, "stop_at_end": stop_at_end})
-            run.execute(runtime_of(self._cluster), make_member, self._groups.members_take_turns)
+            run.execute(runtime_of(self._cluster), make_member, self._groups.members_take_turns, timeout_ms)
         return run.report()
 
 
@@ -321,10 +407,12 @@ def members_take_turns(group: ShareGroup) -> bool:
 
 
 def queue_policy(
-    on_error: Any, retries: int | None, backoff: object, dead_letters: str | None
+    on_error: Any, retries: int | None, backoff: object, dead_letters: str | None, max_backoff: object
 ) -> ErrorPolicy:
     """Validate the error-handling arguments of a run. Without `retries`, only the delivery limit applies."""
-    return ErrorPolicy(on_error, INT32_MAX if retries is None else retries, backoff, dead_letters)
+    return ErrorPolicy(
+        on_error, INT32_MAX if retries is None else retries, backoff, dead_letters, max_backoff
+    )
 
 
 def prepare_run(
@@ -340,7 +428,13 @@ def prepare_run(
     config = group.config
     policy.dead_letters, limit = config.dead_letters, config.delivery_count_limit
     if limit <= policy.retries < INT32_MAX:
-        reject_argument("retries", policy.retries, f"less than the group's delivery_count_limit of {limit}")
+        if group._changes.get(ShareGroupConfig.DOTTED["delivery_count_limit"]) is not None:
+            reject_argument(
+                "retries", policy.retries, f"less than the group's delivery_count_limit of {limit}"
+            )
+        if policy.retries >= ATTEMPTS_MAX:
+            reject_argument("retries", policy.retries, f"less than {ATTEMPTS_MAX}")
+        group._groups.allow_attempts(group.group_id, policy.retries + 1)
     return partial(group._member, parsed, is_worker=True)
 
 

@@ -11,7 +11,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -19,6 +19,7 @@ from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import SLICE_MS, Run, check_finished, complete, current_worker
 from streamlog.client.queues.engine import HOLD_US, ShareEngine, describe_job
 from streamlog.client.queues.share_consumer import WAIT_MS, share_engine_of
+from streamlog.client.queues.time_limit import LimitedHandler
 from streamlog.core.share.share_events import ACCEPT, REJECT, RELEASE, RETURN
 from streamlog.errors import (
     DeserializationError,
@@ -45,14 +46,20 @@ class QueueWorker:
     """The types of the results of the handler and `on_error` that are awaited."""
 
     def __init__(
-        self, run: Run, engine: ShareEngine, keeper: LockKeeper, idle_turn: AbstractContextManager[object]
+        self,
+        run: Run,
+        handler: Callable[[Job], Any],
+        engine: ShareEngine,
+        keeper: LockKeeper,
+        idle_turn: AbstractContextManager[object],
     ) -> None:
-        """Create a worker, which holds `idle_turn` while it waits for jobs."""
+        """Create a worker, which holds `idle_turn` while it waits for jobs. `handler` applies the run's timeout."""
+        self._handler = handler
         self.group_id, self.is_busy = run.group_id, False
         self._run, self._engine, self._keeper, self._idle_turn = run, engine, keeper, idle_turn
         self._stored: Job | None = None
         self._renewed_us = 0
-        engine.log = run.log
+        engine.log, engine.warns_of_drops = run.log, not callable(run.policy.on_error)
 
     # -- the calls that asyncio overrides --------------------------------------------------------------------
 
@@ -140,7 +147,7 @@ class QueueWorker:
         except BaseException as failure:
             return RETURN, 0, None, failure
         try:
-            result = run.handler(job)
+            result = self._handler(job)
             if self.awaited and isinstance(result, self.awaited):
                 result = await result
         except Exception as error:
@@ -256,8 +263,11 @@ class LockKeeper:
 class QueueRun(GroupRun):
     """One call of `ShareGroup.run`, whose workers are threads."""
 
-    def execute(self, runtime: Runtime, make_member: Callable[[], Any], take_turns: bool) -> None:
+    def execute(
+        self, runtime: Runtime, make_member: Callable[[], Any], take_turns: bool, timeout_ms: int | None
+    ) -> None:
         """Run the workers until they stop."""
+        self._timeout_ms = timeout_ms
         self._make_member, self._keeper = make_member, LockKeeper(runtime)
         self._idle_turn: Any = runtime.lock() if take_turns else nullcontext()
         try:
@@ -272,7 +282,11 @@ class QueueRun(GroupRun):
         return self._make_member()
 
     def _consume(self, consumer: Any) -> None:
-        worker = QueueWorker(self, share_engine_of(consumer), self._keeper, self._idle_turn)
-        if (failure := complete(worker.work())) is not None:
-            raise failure
+        with ExitStack() as stack:
+            handler: Callable[[Job], Any] = self.handler
+            if self._timeout_ms is not None:
+                handler = stack.enter_context(closing(LimitedHandler(self, self._runtime, self._timeout_ms)))
+            worker = QueueWorker(self, handler, share_engine_of(consumer), self._keeper, self._idle_turn)
+            if (failure := complete(worker.work())) is not None:
+                raise failure
         self.stop()  # the group has reached the end for one worker, and so for all

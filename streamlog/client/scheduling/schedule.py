@@ -33,7 +33,7 @@ from streamlog.errors.kept_errors import fresh_copy
 from streamlog.runtime import call_all, forks
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from datetime import datetime, timedelta, tzinfo
 
     from streamlog.client.cluster.cluster import Cluster
@@ -83,7 +83,7 @@ class Schedule:
         value: Any = None,
         key: Any = None,
         *,
-        headers: Iterable[tuple[str, bytes | None]] | None = None,
+        headers: Any = None,
         partition: int | None = None,
         delay: float | str | timedelta | None = None,
         at: datetime | None = None,

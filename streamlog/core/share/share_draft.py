@@ -44,6 +44,7 @@ class ShareDraft:
         self.records: dict[tuple[int, str, str, int, int], Any] = {}
         self.warnings: list[tuple[str, str]] = []
         """The kind and the text of each message for the log."""
+        self.losses: list[events.Loss] = []
         self.missed = 0
 
     def state(self) -> ShareState:
@@ -134,6 +135,16 @@ class ShareDraft:
         )
         self.place(tp, _before(end, [*partition.held, *sorted(outside)]), missed=max(0, start - end))
 
+    def skip(self, log: events.LogRange) -> None:
+        """Finish the records of a range that wait for a delivery."""
+        partition = self.partitions[log.partition]
+        skipped = {span for span in partition.waiting if span.first < log.end}
+        for span in sorted(skipped):
+            self.store_span(log.partition, span.first, None)
+        waiting = tuple(span for span in partition.waiting if span not in skipped)
+        next_offset = max(partition.next_offset, log.end)
+        self.set_partition(log.partition, replace(partition, waiting=waiting, next_offset=next_offset))
+
     # -- held records ----------------------------------------------------------------------------------------
 
     def place(self, tp: TopicPartition, spans: Iterable[Span], dead: int = 0, missed: int = 0) -> None:
@@ -163,7 +174,7 @@ class ShareDraft:
         if missed:
             self.missed += missed
             text = f"up to {plural(missed, 'record')} of {tp} were deleted before they were acknowledged"
-            self.warnings.append(("deleted jobs", text))
+            self.losses.append(events.Loss("jobs-deleted", text, missed))
 
     def _settle(self, tp: TopicPartition, outcomes: list[tuple[Span, Span]]) -> None:
         """Replace the held spans, given each one before and after. Count those that have died."""
@@ -173,7 +184,8 @@ class ShareDraft:
                 dead += len(span)
                 if self.config.dead_letters is None:
                     what = f"{plural(len(span), 'job')} of {tp} at offset {span.first}"
-                    self.warnings.append(("dead jobs", f"dropped {what} without a dead letter: {span.cause}"))
+                    text = f"dropped {what} without a dead letter: {span.cause}"
+                    self.losses.append(events.Loss("jobs-dropped", text, len(span)))
                     continue
             spans.append(span)
         self.place(tp, spans, dead)

@@ -77,6 +77,14 @@ class Acquired(msgspec.Struct, frozen=True, array_like=True):
     cause: str
 
 
+class Loss(msgspec.Struct, frozen=True, array_like=True):
+    """Unfinished jobs that have left a group, as a named warning."""
+
+    name: str
+    message: str
+    count: int
+
+
 class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
     acquired: list[Acquired]
     rejected: tuple[TopicPartition, ...]
@@ -88,6 +96,8 @@ class ShareFetchReply(msgspec.Struct, frozen=True, array_like=True):
     """Whether all records in the ranges are finished."""
     missed: int = 0
     """The number of unfinished offsets that were found to be deleted from their logs."""
+    losses: list[Loss] = []
+    """The losses that an in-process member's acknowledgements have caused, which that member reports."""
 
 
 class ShareGroupHeartbeat(msgspec.Struct, frozen=True):
@@ -113,6 +123,12 @@ class StartTopics(msgspec.Struct, frozen=True):
     """Start those topics that are new to the group at the ends of `ranges`. Later partitions are read whole."""
 
     topics: tuple[str, ...]
+    ranges: list[LogRange]
+
+
+class SkipJobs(msgspec.Struct, frozen=True):
+    """Finish the records up to the ends of `ranges` without delivering them, except held and dead ones."""
+
     ranges: list[LogRange]
 
 

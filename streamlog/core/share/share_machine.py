@@ -45,6 +45,7 @@ class ShareChange(msgspec.Struct, frozen=True):
     state: ShareState
     config: ShareGroupConfig
     warnings: list[tuple[str, str]]
+    losses: list[events.Loss]
 
 
 class ShareMachine(Machine):
@@ -119,7 +120,7 @@ class ShareMachine(Machine):
 
 
 def _decision(draft: ShareDraft, replies: list[Any]) -> Decision[ShareChange]:
-    change = ShareChange(draft.state(), draft.config, draft.warnings)
+    change = ShareChange(draft.state(), draft.config, draft.warnings, draft.losses)
     return Decision(draft.encoded_records(), [change], replies, uses_reserve=True)
 
 
@@ -141,12 +142,16 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
     by_partition: dict[TopicPartition, list[events.Acknowledgement]] = {}
     for given in request.acknowledgements:
         by_partition.setdefault(given.partition, []).append(given)
+    earlier = len(draft.losses)
     rejected = tuple([tp for tp, own in by_partition.items() if not draft.acknowledge(request, own)])
+    losses: list[events.Loss] = []
+    if request.member is not None and draft.losses:
+        losses, draft.losses = draft.losses[earlier:], draft.losses[:earlier]
     if request.leaves:
         draft.release_member(request)
         if request.member is not None:
             draft.set_member(member_id, None)
-        return events.ShareFetchReply([], rejected, draft.settings.options)
+        return events.ShareFetchReply([], rejected, draft.settings.options, losses=losses)
     if request.renews:
         draft.change_held(
             lambda span: draft.renewed(span, request.has_grace) if span.member_id == member_id else span
@@ -162,7 +167,7 @@ def _fetch(draft: ShareDraft, request: events.ShareFetch) -> events.ShareFetchRe
         next_due_ms = min([due_ms for due_ms in times_ms if due_ms > draft.wall_ms], default=None)
         is_finished = len(ranges) == len(request.ranges) and all(_is_finished(*pair) for pair in ends)
     return events.ShareFetchReply(
-        acquired, rejected, draft.settings.options, next_due_ms, is_finished, draft.missed
+        acquired, rejected, draft.settings.options, next_due_ms, is_finished, draft.missed, losses
     )
 
 
@@ -237,6 +242,12 @@ def _start_topics(draft: ShareDraft, event: events.StartTopics) -> None:
     )
 
 
+def _skip_jobs(draft: ShareDraft, event: events.SkipJobs) -> None:
+    for log in event.ranges:
+        if draft.follow_log(log):
+            draft.skip(log)
+
+
 def _drop_topic(draft: ShareDraft, event: events.DropTopic) -> None:
     for tp, partition in list(draft.partitions.items()):
         if tp.topic == event.topic and partition.topic_id != event.kept_id:
@@ -284,6 +295,7 @@ _RULES: Final[dict[type, Callable[[ShareDraft, Any], object]]] = {
     events.ShareGroupHeartbeat: _heartbeat,
     events.ConfigureShareGroup: _configure,
     events.StartTopics: _start_topics,
+    events.SkipJobs: _skip_jobs,
     events.DropTopic: _drop_topic,
     events.EndProcess: lambda draft, event: draft.end_process(event.incarnation),
     events.DeleteShareGroup: _delete,

@@ -16,6 +16,18 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Recover the record from its source, and pass skip=True (--skip) to resend the other letters.",
     ),
     Pitfall(
+        "jobs-dropped",
+        "A queue without dead letters drops a job that is rejected or fails on its last attempt.",
+        "Pass dead_letters='TOPIC' to share_group() to keep such jobs, and give run() more retries or backoff.",
+        "job",
+    ),
+    Pitfall(
+        "jobs-deleted",
+        "Retention or delete_records deletes jobs that a queue has not finished.",
+        "Set retention_ms=-1 on the topic, and pass delete_finished=True to share_group() to limit its size.",
+        "job",
+    ),
+    Pitfall(
         "failed-jobs-compacted",
         "Compaction removes a job that has failed before it is retried or becomes a dead letter.",
         "Keep jobs in a topic that is not compacted, or give each job its own key.",

@@ -32,6 +32,7 @@ _LOOKS: Final = {
     "query": ("sql", "violet"),
     "sink": ("plug", "good"),
     "group": ("group", "good"),
+    "queue": ("bolt", "good"),
 }
 """The icon and color of each kind of node."""
 _COLUMN_TITLES: Final = {
@@ -42,6 +43,7 @@ _COLUMN_TITLES: Final = {
     "query": "Streams and queries",
     "sink": "Groups and sinks",
     "group": "Groups and sinks",
+    "queue": "Groups and sinks",
 }
 
 blueprint = Blueprint("flow", __name__)
@@ -89,9 +91,22 @@ def _topic_node(sampler: Sampler, node: FlowNode) -> Node:
     return Node(node.id, "topic", node.name, " · ".join(facts), "topic", color)
 
 
+def _queue_node(sampler: Sampler, node: FlowNode) -> Node:
+    (icon, color), summary, state, error = _LOOKS["queue"], "queue", None, None
+    for report in sampler.queues.result:
+        if report.queue == node.name and report.error is not None:
+            color, state, error = "bad", "Unavailable", without_passwords(report.error)
+        elif report.queue == node.name:
+            summary = f"{compact(report.waiting or 0)} waiting · {count_of(report.members or 0, 'worker')}"
+            color, state = ("bad", "No worker") if health.is_unattended(report) else (color, None)
+    return Node(node.id, "queue", node.name, summary, icon, color, state, error)
+
+
 def _node(sampler: Sampler, node: FlowNode) -> Node:
     if node.kind == "topic":
         return _topic_node(sampler, node)
+    if node.kind == "queue":
+        return _queue_node(sampler, node)
     components, (icon, color) = sampler.components.result, _LOOKS[node.kind]
     summary = kind = health.KINDS.get(node.kind, node.kind)
     state = error = None
@@ -181,14 +196,17 @@ def _chart(sampler: Sampler, node: Node, shown: Period) -> tuple[str, Chart] | N
     if node.group is not None:
         points = shown.of(sampler.groups.history).values(("lag", node.group))
         line = Line("lag", node.color if node.color in ("bad", "warn") else "violet", points, True)
+    elif node.kind == "queue":
+        line = Line("waiting", "violet", shown.of(sampler.queues.history).values(node.name), True)
     elif node.kind == "topic":
         line = Line("records/s", "blue", shown.of(sampler.partitions.history).rates(("in", node.name)), True)
     else:
         return None
     marks = shown.marks("connector", "query", "rebalance", about=(node.name, node.group or node.name))
-    return "Lag in records" if node.group else "Records per second", line_chart(
-        [line], shown.span, (586, 196), marks=marks
-    )
+    title = {"lag": "Lag in records", "waiting": "Waiting jobs", "records/s": "Records per second"}[
+        line.label
+    ]
+    return title, line_chart([line], shown.span, (586, 196), marks=marks)
 
 
 def _interest(node: Node, edges: list[Edge]) -> tuple[bool, bool, int]:
@@ -214,7 +232,7 @@ def flow() -> Response:
         tuple(sorted(ids)),
         tuple(sorted((edge.source, edge.target) for edge in edges)),
         frozenset(node.id for node in nodes if node.kind in ("producer", "source")),
-        frozenset(node.id for node in nodes if node.kind in ("sink", "group")),
+        frozenset(node.id for node in nodes if node.kind in ("sink", "group", "queue")),
     )
     chosen = max(nodes, key=lambda node: (node.id == selected, *_interest(node, edges)), default=None)
     detail: dict[str, Any] | None = None

@@ -17,6 +17,7 @@ from streamlog.ui.sampling.partitions import ClusterSample
 from streamlog.ui.sampling.sampler import Sampler
 
 if TYPE_CHECKING:
+    from streamlog.client.cluster.queue_reports import QueueReport
     from streamlog.runtime.activity import Event
 
 STATE_COLORS: Final = {
@@ -31,6 +32,8 @@ _GOOD_WORDS: Final = ("joined the", "unfenced", "started", "resumed", "running")
 
 GAP_MS: Final = 3_600_000
 """How long records that a group has missed count as a problem."""
+UNATTENDED_MS: Final = 60_000
+"""How long jobs may wait without a worker, for example during a deployment, before that is a problem."""
 
 
 class Problem(msgspec.Struct, frozen=True):
@@ -143,6 +146,23 @@ def _gap_problems(sampler: Sampler, now_ms: int) -> Iterator[Problem]:
             )
 
 
+def is_unattended(queue: QueueReport) -> bool:
+    """Return whether jobs have been waiting for a while, and the queue has no worker."""
+    return bool(queue.waiting) and not queue.members and 1000 * (queue.oldest_age or 0) >= UNATTENDED_MS
+
+
+def _queue_problems(queues: Sequence[QueueReport]) -> Iterator[Problem]:
+    for queue in queues:
+        name, link = visible(queue.queue, 60), f"/queue?name={quote_plus(queue.queue)}"
+        if is_unattended(queue):
+            age = duration(1000 * (queue.oldest_age or 0))
+            detail = f", and {count_of(queue.waiting or 0, 'waiting job')}. The oldest is {age} old."
+            yield Problem("bad", f"Queue {name} has no worker", detail, link, "Queue")
+        if queue.failed:
+            headline = f"Queue {name} has {count_of(queue.failed, 'failed job')}"
+            yield Problem("warn", headline, " to retry or purge.", link, "Queue")
+
+
 def problems(sampler: Sampler, all_readers: Sequence[Reader], now_ms: int) -> list[Problem]:
     """Return what is wrong, most important first."""
     found = list(_cluster_problems(sampler.partitions.result, now_ms))
@@ -169,6 +189,7 @@ def problems(sampler: Sampler, all_readers: Sequence[Reader], now_ms: int) -> li
                 Problem("bad", f"Application {visible(node.name, 60)} needs attention", detail, link, "Flow")
             )
     found += _gap_problems(sampler, now_ms)
+    found += sorted(_queue_problems(sampler.queues.result), key=lambda problem: problem.color != "bad")
     for slow in all_readers:
         if slow.state in ("Stalled", "Falling behind"):
             headline = f"{visible(slow.name, 60)} is {slow.state.lower()}"

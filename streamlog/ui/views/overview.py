@@ -53,6 +53,7 @@ def overview() -> Response:
         "offline": cluster.offline,
         "below_min_isr": cluster.below_min_isr,
         "topics": topic_rows(sampler, busiest),
+        "queues": nlargest(ROWS, sampler.queues.result, key=lambda queue: queue.oldest_age or 0),
         "readers": readers[: ROWS - bool(letters)],
         "dead_letters": {topic.topic: topic.count for topic in letters},
     }

@@ -1,0 +1,56 @@
+"""The `timeout` of an asyncio run, which cancels a handler that hangs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import TYPE_CHECKING, Any
+
+from streamlog.client.groups.worker import SLICE_MS
+from streamlog.client.queues.time_limit import report_timeout
+
+if TYPE_CHECKING:
+    from types import FrameType
+
+    from streamlog.client.groups.worker import Run
+    from streamlog.client.queues.job import Job
+
+
+async def call_with_timeout(run: Run, timeout_ms: int, job: Job) -> Any:
+    """Call a run's handler in the current task. It is cancelled again if it suppresses its cancellation."""
+    loop, task, now_ms = asyncio.get_running_loop(), asyncio.current_task(), run.clock.monotonic_ms
+    assert task is not None
+    deadline_ms, cancellations = now_ms() + timeout_ms, 0
+    timeout: TimeoutError | None = None
+
+    def check() -> None:
+        nonlocal deadline_ms, cancellations, timeout, timer
+        if now_ms() >= deadline_ms:
+            timeout = timeout or report_timeout(run, job, timeout_ms, _frames(result))
+            deadline_ms, cancellations = now_ms() + timeout_ms, cancellations + 1
+            task.cancel()
+        timer = loop.call_later(min(SLICE_MS, deadline_ms - now_ms()) / 1000, check)
+
+    result = run.handler(job)
+    timer = loop.call_later(min(SLICE_MS, timeout_ms) / 1000, check)
+    try:
+        result = await result if isinstance(result, Awaitable) else result
+    except (Exception, asyncio.CancelledError):
+        if timeout is None or run.is_cancelled:
+            raise
+    finally:
+        timer.cancel()
+        for _ in range(cancellations):
+            getattr(task, "uncancel", int)()  # Python 3.10 does not count cancellations
+    if timeout is not None:
+        raise timeout
+    return result
+
+
+def _frames(awaitable: object) -> list[FrameType]:
+    """Return the frames of a suspended coroutine and of those that it awaits, outermost first."""
+    frames = []
+    while (frame := getattr(awaitable, "cr_frame", None)) is not None:
+        frames.append(frame)
+        awaitable = getattr(awaitable, "cr_await", None)
+    return frames

@@ -1,0 +1,118 @@
+"""The group option `delete_finished`: delete the records at the start of each partition that no group needs.
+
+Every process with an open consumer of the group does this. Deleting is idempotent, so there is no election.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from streamlog.client.cluster.internals import admin_of, backend_of, component_of, runtime_of
+from streamlog.errors import StreamlogError, UnknownTopicOrPartitionError
+from streamlog.runtime import INFO, WARNING, Logger, Service
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import TopicPartition
+
+INTERVAL_MS: Final = 5_000
+CHECK_MS: Final = 500
+"""The interval is checked this often, so that it follows a clock that a test advances."""
+
+
+def delete_finished(cluster: Cluster, group_id: str) -> None:
+    """Delete a group's finished jobs, up to the first record that any group has yet to read."""
+    groups = admin_of(cluster).share_groups()
+    topic_ids = {name: _topic_id(cluster, name) for name in groups.topics(group_id)}
+    bounds = {
+        tp: offset
+        for tp, offset in groups.offsets(group_id).items()
+        if offset > cluster.topic(tp.topic)[tp.partition].log_start_offset
+    }
+    if not bounds:
+        return
+    for topics, offsets in _other_readers(cluster, group_id):
+        bounds |= {tp: min(bound, offsets.get(tp, 0)) for tp, bound in bounds.items() if tp.topic in topics}
+    for tp, bound in bounds.items():
+        partition = cluster.topic(tp.topic)[tp.partition]
+        if bound > partition.log_start_offset and _topic_id(cluster, tp.topic) == topic_ids.get(tp.topic):
+            partition.delete_records(bound)
+
+
+def _topic_id(cluster: Cluster, topic: str) -> str:
+    with suppress(UnknownTopicOrPartitionError):
+        return backend_of(cluster).topic(topic).topic_id
+    return ""
+
+
+def _other_readers(cluster: Cluster, group_id: str) -> Iterator[tuple[set[str], dict[TopicPartition, int]]]:
+    """Yield the topics of each other group, and the first offsets that it still needs."""
+    queues = admin_of(cluster).share_groups()
+    for name in queues.names():
+        if name != group_id:
+            yield set(queues.topics(name)), queues.offsets(name)
+    for name in cluster.groups:
+        group = cluster.consumer_group(name)
+        topics, offsets = group.topics, group.offsets()
+        yield {*topics, *(tp.topic for tp in offsets)}, offsets
+
+
+def start_trimming(cluster: Cluster, group_id: str) -> Callable[[], None]:
+    """Delete finished jobs periodically, and once more when every caller has called the function that it got."""
+    return component_of(cluster, (_Trimmer, group_id), lambda owner: _Trimmer(owner, group_id)).start()
+
+
+class _Trimmer:
+    """The thread that deletes one group's finished jobs."""
+
+    def __init__(self, cluster: Cluster, group_id: str) -> None:
+        self._cluster, self._group_id, self._runtime = cluster, group_id, runtime_of(cluster)
+        self._process, self._lock = os.getpid(), self._runtime.lock()
+        self._users: set[object] = set()
+        self._service: Service | None = None
+        self._due_ms = 0
+        self._reported = ""
+
+    def start(self) -> Callable[[], None]:
+        user = object()
+        with self._lock:
+            self._service = self._service or Service(self._runtime, "streamlog-trim", self._step)
+            self._service.wake()
+            self._users.add(user)
+        return partial(self._stop, user)
+
+    def close(self) -> None:
+        self._users.clear()
+        self._stop(None)
+
+    def _stop(self, user: object) -> None:
+        if os.getpid() != self._process:
+            return
+        with self._lock:
+            self._users.discard(user)
+            if not self._users and self._service is not None:
+                service, self._service = self._service, None
+                service.stop()
+                self._trim()
+
+    def _step(self, now_ms: int) -> int:
+        if now_ms >= self._due_ms:
+            self._due_ms = now_ms + INTERVAL_MS
+            self._trim()
+        return now_ms + CHECK_MS
+
+    def _trim(self) -> None:
+        cluster = self._cluster
+        try:
+            if not cluster.closed and admin_of(cluster).share_groups().config(self._group_id).delete_finished:
+                delete_finished(cluster, self._group_id)
+        except StreamlogError as error:
+            is_notable = not (error.retriable or cluster.closed or self._reported == str(error))
+            self._reported = str(error)
+            message = "share group %r cannot delete its finished jobs: %s"
+            Logger("streamlog.consumer").log(WARNING if is_notable else INFO, message, self._group_id, error)
