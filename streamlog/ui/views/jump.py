@@ -31,7 +31,7 @@ blueprint = Blueprint("jump", __name__)
 def _names(sampler: Sampler) -> Iterator[tuple[str, str]]:
     components = sampler.components.result
     yield from ((name, "topic") for name in sampler.partitions.result.topics)
-    others = [node for node in components.nodes.values() if node.kind not in ("topic", "group")]
+    others = [node for node in components.nodes.values() if node.kind not in ("topic", "group", "queue")]
     yield from ((node.name, node.kind) for node in others)
     yield from ((name, "group") for name in sampler.groups.result)
     yield from ((report.queue, "queue") for report in sampler.queues.result)

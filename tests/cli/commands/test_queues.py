@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -22,14 +23,56 @@ def filled(cli: Any, store: str) -> Any:
 
 def test_list_describe_and_delete(filled: Any) -> None:
     header, row = filled("queues", "list").text.splitlines()
-    assert header.split() == ["queue", "topics", *COUNTS, "oldest"]
-    assert row.split()[:-2] == ["mailers", "emails", "9", "0", "3", "2", "0"]
+    assert header.split() == ["queue", "topics", *COUNTS, "failed", "oldest"]
+    assert row.split()[:-2] == ["mailers", "emails", "9", "0", "3", "2", "0", "2"]
     [queue] = filled("queues", "describe", "mailers", "--json").json
     assert sorted(row["start"] for row in queue["partitions"]) == [0, 2]
     assert "emails.dead" in filled("queues", "describe").text
     filled("queues", "delete", "mailers", "mailer").failed(1, "no job queue 'mailer'", "mean 'mailers'")
-    assert filled("queues", "delete", "mailers").text == "deleted queue mailers\n"
+    deleted = filled("queues", "delete", "mailers")
+    assert deleted.text == "deleted queue mailers\n" and "finished ones will run again" in deleted.err
     assert filled("queues", "list", "--json").json == []
+
+
+def test_failed_and_retry(filled: Any, store: str) -> None:
+    with streamlog.open(store, sync="off") as cluster:  # another group with the same dead-letter topic
+        cluster.share_group("others", "emails", dead_letters="emails.dead").run(
+            int, retries=0, stop_at_end=True
+        )
+    first, second = filled("queues", "failed", "mailers", "--json").json
+    assert (first["value"], first["attempts"], first["topic"]) == ("mail", 1, "emails")
+    assert second["job"] in filled("queues", "failed", "mailers").text
+    [foreign] = filled("queues", "failed", "others", "--limit", "1", "--json").json
+    filled("queues", "retry", "mailers", first["job"], foreign["job"]).failed(2, "nothing was retried")
+    assert filled("queues", "retry", "mailers", first["job"]).text == "enqueued 1 failed job again\n"
+    assert filled("queues", "failed", "mailers", "--json").json == [second]
+    assert [filled("queues", "retry", "mailers", "--json").json["retried"] for _ in range(2)] == [1, 0]
+    mailers, others = filled("queues", "list", "--json").json
+    assert (mailers["waiting"], mailers["dead"], mailers["failed"], others["failed"]) == (11, 2, 0, 12)
+
+
+def test_scheduled_and_cancel(filled: Any, store: str) -> None:
+    with streamlog.open(store, sync="off") as cluster:
+        jobs = cluster.share_group("mailers", "emails")
+        jobs.schedule("emails", b"\xff", id="late", at=datetime(2020, 1, 1))
+        jobs.schedule("emails", b"report", id="weekly", every="7d")
+    late, *_, weekly = filled("queues", "scheduled", "mailers", "--json").json
+    assert (late["id"], late["overdue"] > 86400, weekly["overdue"]) == ("late", True, None)
+    assert "every 7d" in filled("queues", "scheduled", "mailers").text
+    assert filled("queues", "cancel", "mailers", "weekly").text == "cancelled job weekly\n"
+    filled("queues", "cancel", "mailers", "weekly").failed(1, "no scheduled job 'weekly'")
+
+
+def test_purge_affects_only_its_queue(filled: Any, store: str) -> None:
+    with streamlog.open(store, sync="off") as cluster:
+        cluster.share_group("others", "emails")
+        cluster.share_group("mailers", "emails").schedule("emails", b"overdue", delay=0)
+    assert filled("queues", "purge", "mailers").text == "discarded 11 waiting jobs of queue mailers\n"
+    purged = filled("queues", "purge", "mailers", "--scheduled", "--failed", "--json").json
+    assert purged == {"queue": "mailers", "scheduled": 2, "failed": 2}
+    filled("queues", "purge", "others", "--waiting", "--failed").failed(2, "drops its failed jobs")
+    mailers, others = filled("queues", "list", "--json").json
+    assert (mailers["waiting"], mailers["delayed"], mailers["failed"], others["waiting"]) == (0, 0, 0, 12)
 
 
 @pytest.mark.long

@@ -19,6 +19,7 @@ import streamlog
 import streamlog.aio
 from benchmarks.kafka_brokers import kafka_brokers, restart_brokers
 from streamlog import errors
+from streamlog.client.queues import operations
 from tests.integration.kafka.broker import LIGHT, PASSWORDS
 from tests.spec.share_rules import (
     RULES,
@@ -276,3 +277,38 @@ def test_queue_with_authentication(world, guarded_url, mechanism):
     ) as world.cluster:
         world.queue(1)
         assert world.rest() == [(0, 1)]
+
+
+def test_periodic_and_cancelled_jobs_retries_and_operations(connected, name):
+    connected.create_topic(name, 2)
+    dead, attempts, ticks = f"{name}.dead", [], []
+    jobs = connected.share_group(
+        name, [name], dead_letters=dead, delete_finished=True, value_deserializer="str"
+    )
+    for _ in range(2):
+        jobs.schedule(name, b"tick", id="tick", every="1s")
+    jobs.schedule(name, b"replaced", id="failing", delay="1h")
+    jobs.schedule(name, b"failing", id="failing", delay=-1)
+    jobs.schedule(name, b"rejected", delay=0)
+    assert jobs.cancel(jobs.schedule(name, b"cancelled", delay=0))
+    assert sorted(job.value for job in jobs.scheduled()) == ["failing", "rejected", "tick"]
+
+    def handle(job):
+        if job.value == "tick":
+            ticks.append((job.partition, job.offset))
+            if len(ticks) > 1 and len(operations.failed_positions(connected, name, dead)) == 2:
+                jobs.stop()
+            return
+        attempts.append((job.value, job.delivery_count))
+        raise streamlog.Reject("no") if job.value == "rejected" else streamlog.Retry(after=0)
+
+    jobs.run(handle, retries=10, timeout="10s")  # more attempts than the brokers allow by default
+    assert sorted(attempts) == [*(("failing", count) for count in range(1, 12)), ("rejected", 1)]
+    assert (jobs.cancel("tick"), jobs.cancel("failing"), list(jobs.scheduled())) == (True, False, [])
+    assert any(partition.log_start_offset for partition in connected.topic(name))
+    assert operations.retry_failed(connected, name) == (2, 0)
+    until(lambda: not jobs.status().members)
+    assert operations.purge_waiting(connected, name) >= 2
+    attempts.clear()
+    jobs.run(handle, stop_at_end=True)
+    assert not attempts

@@ -16,3 +16,40 @@ def test_queues_and_their_dead_letter_topics_appear() -> None:
             assert console.json("/letters")["topics"] == {"emails.dead": 2, "unprinted": 0}
             [found] = console.json("/jump?q=printers")["results"]
             assert [queue["waiting"] for queue in console.json(found["url"])["queues"]] == [12]
+
+
+def test_jobs_without_a_worker_are_a_problem() -> None:
+    with streamlog.open(":memory:", sync="off") as cluster:
+        with busy_queue(cluster), client_of(cluster) as console:
+            assert [problem["headline"] for problem in console.json("/")["problems"]] == [
+                "Queue mailers has 2 failed jobs"
+            ]
+        with client_of(cluster) as console:
+            assert console.json("/")["problems"][0]["headline"] == "Queue mailers has no worker"
+            flow = console.json("/flow")
+            assert (flow["selected"]["node"]["id"], flow["selected"]["outputs"]) == (
+                "queue:mailers",
+                ["emails.dead"],
+            )
+            assert "Show jobs" in console.page("/flow") and "Queues, by oldest job" in console.page("/")
+
+
+def test_retry_cancel_and_purge() -> None:
+    with (
+        streamlog.open(":memory:", sync="off") as cluster,
+        busy_queue(cluster),
+        client_of(cluster, allow_changes=True) as console,
+    ):
+        cluster.share_group("mailers", "emails").schedule("emails", MARKUP.encode(), id=MARKUP, every="1m")
+        assert "<img" not in console.page("/queue?name=mailers")
+        first, second = console.json("/queue?name=mailers")["failed"]
+        console.post("/queue/retry", name="mailers", job=first["job"])
+        console.post("/queue/cancel", name="mailers", job=MARKUP)
+        console.post("/queue/cancel", 400, name="mailers", job=MARKUP)
+        console.post("/queue/purge", 400, name="mailers", confirm="no")
+        shown = console.json("/queue?name=mailers")
+        assert (shown["failed"], len(shown["scheduled"]), shown["queue"]["waiting"]) == ([second], 2, 6)
+        for kind in ("waiting", "scheduled", "failed"):
+            console.post("/queue/purge", name="mailers", kind=kind, confirm="mailers")
+        queue = console.json("/queue?name=mailers")["queue"]
+        assert [queue[name] for name in ("waiting", "running", "delayed", "failed")] == [0, 4, 0, 0]

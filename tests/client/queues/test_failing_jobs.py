@@ -1,0 +1,121 @@
+"""Steering retries, timeouts, and the warning about dropped jobs."""
+
+import asyncio
+import threading
+
+import pytest
+
+import streamlog
+import streamlog.aio
+from streamlog import Reject, Retry, errors
+from streamlog.client.groups.error_policy import ErrorPolicy
+from streamlog.client.queues.operations import described_failure, failed_jobs
+
+
+@pytest.fixture
+def cluster():
+    with streamlog.open(":memory:") as cluster, cluster.producer() as producer:
+        cluster.create_topic("jobs", 2)
+        for partition, value in enumerate((b"a", b"b")):
+            producer.send("jobs", value, partition=partition).result()
+        yield cluster
+
+
+def failures(cluster):
+    return {letter.value: described_failure(letter) for letter in failed_jobs(cluster, "g", "dead")}
+
+
+def test_policy_follows_the_handler_and_max_backoff():
+    policy = ErrorPolicy("skip", 20, "1s", max_backoff="1h")
+    assert [policy.retry_delay_ms(ValueError(), attempts) for attempts in (1, 8, 20)] == [
+        1000,
+        128_000,
+        3_600_000,
+    ]
+    steering = Retry(after="2h"), Retry(after=0), Retry(after=-5), Retry(), Reject("no")
+    assert [policy.retry_delay_ms(error, 2) for error in steering] == [7_200_000, 0, 0, 2000, None]
+    assert policy.retry_delay_ms(Retry(after=1), 21) is None
+
+
+@pytest.mark.parametrize("kind", ["share_group", "consumer_group"])
+def test_retry_and_reject_mean_the_same_in_both_kinds_of_group(cluster, kind):
+    def handle(job):
+        raise Retry(after=0) if job.value == b"a" else Reject("no such user")
+
+    group = getattr(cluster, kind)("g", ["jobs"])
+    group.run(handle, retries=10, backoff="1h", dead_letters="dead", stop_at_end=True)
+    assert {value: (job["attempts"], job["error"]) for value, job in failures(cluster).items()} == {
+        b"a": (11, "Retry: the handler requested a retry"),
+        b"b": (1, "Reject: no such user"),
+    }
+
+
+def test_retries_may_not_contradict_an_explicit_limit(cluster):
+    with pytest.raises(errors.ConfigError, match="delivery_count_limit of 3"):
+        cluster.share_group("g", ["jobs"], delivery_count_limit=3).run(print, retries=3)
+
+
+def test_job_that_hangs_fails_and_its_worker_continues(cluster, caplog):
+    released, done = threading.Event(), []
+
+    def wait_for_the_server():
+        released.wait()
+
+    def handle(job):
+        wait_for_the_server() if job.value == b"a" else done.append(job.value)
+
+    try:
+        cluster.share_group("g", ["jobs"], dead_letters="dead").run(
+            handle, retries=0, timeout=0.5, stop_at_end=True
+        )
+    finally:
+        released.set()
+    [failure] = failures(cluster).values()
+    assert (done, failure["error"]) == (
+        [b"b"],
+        "TimeoutError: the handler did not finish within its timeout of 500ms",
+    )
+    assert "in wait_for_the_server" in failure["traceback"] and "in wait_for_the_server" in caplog.text
+
+
+@pytest.mark.parametrize("suppresses", [False, True])
+def test_async_job_that_hangs_is_cancelled(caplog, suppresses):
+    attempts = []
+
+    async def wait_for_the_server():
+        try:
+            await asyncio.Event().wait()
+        except asyncio.CancelledError:
+            attempts.append("cancelled")
+            if not suppresses:
+                raise
+
+    async def handle(job):
+        attempts.append(job.delivery_count)
+        if job.delivery_count == 1:
+            await wait_for_the_server()
+
+    async def main():
+        async with streamlog.aio.open(":memory:") as cluster:
+            await cluster.create_topic("jobs", 2)
+            jobs = cluster.share_group("g", ["jobs"])
+            await jobs.schedule("jobs", b"a", id="now", delay=-1)
+            await jobs.schedule("jobs", b"b", id="nightly", cron="0 3 1 1 *")
+            assert [job.id async for job in jobs.scheduled()] == ["now", "nightly"]
+            assert await jobs.cancel("nightly")
+            await jobs.run(handle, timeout="50ms", backoff=0, stop_at_end=True)
+
+    asyncio.run(main())
+    assert attempts == [1, "cancelled", 2]
+    assert "in wait_for_the_server" in caplog.text
+
+
+def test_dropped_jobs_are_reported_with_their_total(cluster, caplog):
+    with cluster.producer() as producer:
+        for number in range(28):
+            producer.send("jobs", b"c", partition=number % 2)
+    for options in ({"dead_letters": "dead"}, {"on_error": lambda job, error: None}):
+        cluster.share_group(next(iter(options)), ["jobs"]).run(int, retries=0, stop_at_end=True, **options)
+    assert "[jobs-dropped]" not in caplog.text
+    cluster.share_group("g", ["jobs"]).run(int, retries=0, stop_at_end=True)
+    assert "'g': this warning has affected 30 jobs in total [jobs-dropped]" in caplog.text
