@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Final, cast
 
 from streamlog import errors
+from streamlog.runtime import platform
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.storage.ownership import live_owner
 
@@ -144,7 +145,7 @@ def _locked(error: errors.ClusterLockedError) -> str:
     process = getattr(error, "process", "")
     host = getattr(error, "host", "")
     owner = f"process {error.pid or '(unknown)'}" + (f" ({process})" if process else "")
-    if host and host != os.uname().nodename:
+    if host and host != platform.host_name():
         owner += f" on {host}"
     current = live_owner(str(error.path))
     if current is not None and current.shared:

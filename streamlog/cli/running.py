@@ -8,6 +8,7 @@ import warnings
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from io import TextIOWrapper
 from typing import Any
 
 from streamlog import pitfalls
@@ -16,12 +17,15 @@ from streamlog.cli.arguments import build_parser, with_joined_names
 from streamlog.cli.interrupts import command_signals
 from streamlog.cli.terminal import Terminal, print_error
 from streamlog.errors.wording import readable_lines
+from streamlog.runtime import platform
 
 
 def run(argv: Sequence[str] | None) -> int:
     """Run one command line and return its exit code. Only BaseExceptions such as SystemExit can propagate."""
     arguments = None
     _open_closed_streams()
+    if platform.IS_WINDOWS:
+        _use_utf8()
     try:
         try:
             words = with_joined_names(sys.argv[1:] if argv is None else argv)
@@ -65,6 +69,13 @@ def _open_closed_streams() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
+
+
+def _use_utf8() -> None:
+    """Encode redirected messages like results, instead of in a code page that lacks most characters."""
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace", newline="\n")
 
 
 def _report_signal(how: str, code: int) -> int:
@@ -131,6 +142,6 @@ def _silence_stdout() -> None:
         descriptor = sys.stdout.fileno()
     except (OSError, ValueError):
         return  # a test has replaced stdout
-    devnull = os.open(os.devnull, os.O_WRONLY)
+    devnull = platform.open_descriptor(os.devnull, os.O_WRONLY)
     os.dup2(devnull, descriptor)
     os.close(devnull)

@@ -9,7 +9,8 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import IO, Any, BinaryIO
 
 import msgspec
@@ -17,6 +18,7 @@ import msgspec
 from streamlog.cli.failures import about
 from streamlog.cli.progress import Progress, make_progress
 from streamlog.errors.wording import readable, readable_lines
+from streamlog.runtime import platform
 
 _DIGITS = frozenset("0123456789")
 
@@ -140,7 +142,7 @@ class Stdout:
         self._stream = stream
 
     def write(self, data: bytes) -> None:
-        with about("stdout"):
+        with _writing_stdout():
             remaining = memoryview(data)
             while remaining:
                 written = self._stream.write(remaining)
@@ -149,8 +151,19 @@ class Stdout:
                 remaining = remaining[written:]
 
     def flush(self) -> None:
-        with about("stdout"):
+        with _writing_stdout():
             self._stream.flush()
+
+
+@contextmanager
+def _writing_stdout() -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        with about("stdout"):
+            if platform.is_broken_pipe(error):
+                raise BrokenPipeError(errno.EPIPE, os.strerror(errno.EPIPE)) from error
+            raise
 
 
 def print_error(text: str, stream: IO[str] | None = None, end: str = "\n") -> None:

@@ -27,20 +27,20 @@ from streamlog.errors import (
     ReentrantCallError,
     SerializationError,
 )
-from streamlog.runtime import WARNING, Logger
+from streamlog.runtime import WARNING, Logger, platform
 from streamlog.storage import filesystem
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import EngineError
 from streamlog.storage.filesystem import (
     DATA_FILE,
     ENGINE_LOCK,
-    FILE_MODE,
     failed,
     make_directory,
     remove_files,
-    sync_file,
-    sync_new_directory,
+    remove_tree,
+    write_atomically,
 )
+from streamlog.storage.memory_directories import create_temporary
 from streamlog.storage.owner_lock import DirectoryLock
 from streamlog.storage.permissions import give_away
 from streamlog.storage.recovery import sync_journal
@@ -236,13 +236,21 @@ class StateStore:
 
 
 def temporary_store(name: str, runtime: Runtime) -> StateStore:
-    """Open a store and unlink its files, so that even a killed process leaves nothing on disk."""
-    from tempfile import TemporaryDirectory
+    """Open a store and unlink its files, so that even a killed process leaves nothing on disk.
 
-    with TemporaryDirectory(prefix="streamlog-store-", ignore_cleanup_errors=True) as location:
-        store = StateStore(name, location, runtime, lambda _: None, allow_network_fs=True)
+    Windows cannot delete open files. They are deleted when the store is closed, or by a later `sweep_memory`.
+    """
+    from tempfile import gettempdir, mkdtemp
+
+    location = (
+        create_temporary(gettempdir(), "store") if platform.IS_WINDOWS else mkdtemp("", "streamlog-store-")
+    )
+    try:
+        store = StateStore(name, location, runtime, lambda _: remove_tree(location), allow_network_fs=True)
         store._environment.sync()  # the first sync needs the directory, so it cannot wait until `close`
         return store
+    finally:
+        remove_tree(location)
 
 
 def file_name(name: object) -> str:
@@ -300,14 +308,7 @@ def _reset_after_power_loss(location: str) -> None:
             with open(marker, encoding="utf-8", errors="replace") as file:
                 if not boot or file.read() != boot:
                     remove_files(location, DATA_FILE, ENGINE_LOCK)
-        with open(  # under another name, because an empty marker would look like that of another boot
-            os.open(f"{marker}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="ascii"
-        ) as file:
-            file.write(boot)
-            file.flush()
-            sync_file(file.fileno())
-        os.rename(f"{marker}.new", marker)
-        sync_new_directory(location)
+        write_atomically(marker, boot.encode())  # an empty marker would look like that of another boot
     except OSError as error:
         raise failed(f"write {marker}", location, error) from error
 

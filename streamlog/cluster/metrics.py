@@ -34,6 +34,7 @@ from streamlog.core.cluster.cluster_image import (
 )
 from streamlog.errors import ClosedError, StreamlogError
 from streamlog.metrics import Reading, full_name
+from streamlog.runtime import platform
 from streamlog.storage import log
 
 if TYPE_CHECKING:
@@ -54,7 +55,7 @@ GROUP_LAG: Final = "kafka.coordinator.group:type=ConsumerLag"
 FLUSHES: Final = "kafka.log:type=LogFlushStats,name=LogFlushRateAndTimeMs"
 DISK: Final = "kafka.server:type=KafkaServer,name=linux-"
 
-PROCESS_IO: Final = "/proc/self/io"
+PROCESS_IO: Final = platform.proc_file("self/io")
 _DISK_METRICS: Final = {
     "read_bytes": "disk-read-bytes",
     "write_bytes": "disk-write-bytes",

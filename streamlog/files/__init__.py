@@ -33,6 +33,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
 
 from streamlog.errors import ConfigError, DamagedFileError, UnsupportedOperationError
+from streamlog.runtime import platform
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
@@ -106,7 +107,8 @@ def open_binary(path: FilePath, report: Report | None = None) -> BinaryIO:
         DamagedFileError: The file is corrupt or truncated. This is raised during reading.
         UnsupportedOperationError: The file is a compressed tar archive. This is raised during reading.
     """
-    file = open(path, "rb")  # noqa: SIM115
+    # On Windows, this opener lets the writer of a log rotate it meanwhile.
+    file = open(path, "rb", opener=platform.open_descriptor)  # noqa: SIM115
     if file.seekable():
         first = file.read(_FIRST_BYTES)
         file.seek(0)

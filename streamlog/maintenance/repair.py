@@ -23,7 +23,7 @@ from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data, verify_file
 from streamlog.storage.filesystem import DATA_FILE, METADATA, remove_files
-from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE
+from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE, used_bytes
 from streamlog.storage.journal_inspection import Inspection, Replay, inspect
 from streamlog.storage.keys import LOG_ID_MAX
 from streamlog.storage.recovery import apply_replay
@@ -113,5 +113,10 @@ def _keep_copies(location: str, files: list[str]) -> str:
 
 def _copy_if_present(source: str, destination: str) -> None:
     if os.path.exists(source):
-        with open(shutil.copy(source, destination), "rb") as copied:
+        with open(source, "rb") as original, open(destination, "wb") as copied:
+            shutil.copymode(source, destination)
+            end = used_bytes(original.fileno())
+            while copied.tell() < end and (block := original.read(1 << 20)):
+                copied.write(block)
+            copied.flush()
             filesystem.sync_file(copied.fileno())

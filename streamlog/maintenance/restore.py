@@ -11,6 +11,7 @@ from streamlog.cluster.readonly.verification import DirectoryReport, private_rea
 from streamlog.errors import CorruptStoreError, StorageError
 from streamlog.files import local_path
 from streamlog.maintenance.exclusive import exclusively
+from streamlog.runtime import platform
 from streamlog.storage import replacement
 from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.env_files import has_data
@@ -79,4 +80,6 @@ def _make_cluster_directory(location: str) -> None:
     with suppress(CorruptStoreError):
         read_format(location)  # rejects the format of a later release
     with translated(f"restore {location}", location):
-        os.close(os.open(os.path.join(location, FORMAT_FILE), os.O_RDONLY | os.O_CREAT, FILE_MODE))
+        os.close(
+            platform.open_descriptor(os.path.join(location, FORMAT_FILE), os.O_RDONLY | os.O_CREAT, FILE_MODE)
+        )

@@ -26,7 +26,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, cast
 
 from streamlog.errors import StreamlogError
-from streamlog.runtime import forks, greenlets, prefork
+from streamlog.runtime import forks, greenlets, platform, prefork
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.runtime.clock import Clock, SystemClock, give_way
 
@@ -40,6 +40,7 @@ else:
 FAILED_STEP_PAUSE_MS = 1000
 DEBUG, INFO, WARNING, ERROR = 10, 20, 30, 40
 """The levels of `logging`, repeated here so that it is only imported when a message is logged."""
+SIGNAL_CHECK_MS = 100
 _WAIT_MS_MAX = int(threading.TIMEOUT_MAX * 1000) - 1
 
 
@@ -89,11 +90,13 @@ class RandomSource(Protocol):
 class Runtime(Protocol):
     """The provider of the library's clock, random numbers, locks and threads."""
 
-    clock: Clock
-    random: RandomSource
     wakes_cost: bool
     """Whether waking a thread is expensive. If so, a wake-up is skipped when another thread does the work."""
 
+    @property
+    def clock(self) -> Clock: ...
+    @property
+    def random(self) -> RandomSource: ...
     def lock(self) -> Lock: ...
     def turn_lock(self) -> TurnLock: ...
     def waiter(self) -> Waiter: ...
@@ -115,7 +118,7 @@ class Runtime(Protocol):
 
 
 _frames_lock = threading.RLock()  # reentrant, because a signal handler may call `current_frames` too
-forks.in_child(_frames_lock._at_fork_reinit)  # type: ignore[attr-defined]
+forks.in_child(lambda: _frames_lock._at_fork_reinit())  # type: ignore[attr-defined]
 
 
 def current_frames() -> dict[int, FrameType]:
@@ -233,6 +236,19 @@ class ThreadWaiter:
         if timeout_ms <= 0:
             return self._lock.acquire(blocking=False)
         return self._lock.acquire(timeout=min(timeout_ms, _WAIT_MS_MAX) / 1000)
+
+    if platform.IS_WINDOWS:
+        _wait = wait
+
+        def wait(self, timeout_ms: int | None) -> bool:
+            """Wait in slices in the main thread, because Ctrl-C does not interrupt a wait for a lock."""
+            while (timeout_ms is None or timeout_ms > SIGNAL_CHECK_MS) and is_main_thread():
+                begun_ms = SystemClock().monotonic_ms()
+                if self._wait(SIGNAL_CHECK_MS):
+                    return True
+                if timeout_ms is not None:
+                    timeout_ms -= SystemClock().monotonic_ms() - begun_ms
+            return self._wait(timeout_ms)
 
 
 class GreenletWaiter(ThreadWaiter):

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
-import sys
 from functools import cache
 from typing import Final
+
+from streamlog.runtime import platform
 
 TIGHT_LIMIT_BYTES: Final = 16 << 30
 MALLOC_ARENAS_MAX: Final = 2
@@ -15,12 +16,7 @@ _M_ARENA_MAX: Final = -8  # from glibc's malloc.h
 
 def address_space_limit() -> int | None:
     """Return the limit in bytes, or None if there is none."""
-    try:
-        import resource
-    except ImportError:
-        return None
-    limit = resource.getrlimit(resource.RLIMIT_AS)[0]
-    return None if limit == resource.RLIM_INFINITY else limit
+    return platform.resource_limit("AS")
 
 
 @cache
@@ -42,7 +38,7 @@ def limit_malloc_arenas() -> None:
     if (
         limit is None
         or limit >= TIGHT_LIMIT_BYTES
-        or sys.platform != "linux"
+        or not platform.IS_LINUX
         or "MALLOC_ARENA_MAX" in os.environ
     ):
         return

@@ -16,6 +16,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
+from streamlog.runtime import platform
+
 if TYPE_CHECKING:
     from typing import Protocol
 
@@ -28,6 +30,8 @@ else:
     time.__spec__.loader.exec_module(_time)
 
 YIELD_SECONDS: Final = 50e-6
+# Before Python 3.13, `monotonic_ns` advances in steps of 16 ms on Windows.
+_monotonic_ns: Final = _time.perf_counter_ns if platform.IS_WINDOWS else _time.monotonic_ns
 
 
 def give_way() -> None:
@@ -72,13 +76,13 @@ class SystemClock:
     __slots__ = ()
 
     wall_ns = staticmethod(_time.time_ns)
-    monotonic_ns = staticmethod(_time.monotonic_ns)
+    monotonic_ns = staticmethod(_monotonic_ns)
 
     def monotonic_ms(self) -> int:
-        return _time.monotonic_ns() // 1_000_000
+        return _monotonic_ns() // 1_000_000
 
     def monotonic_us(self) -> int:
-        return _time.monotonic_ns() // 1_000
+        return _monotonic_ns() // 1_000
 
     def wall_ms(self) -> int:
         return _time.time_ns() // 1_000_000

@@ -6,7 +6,6 @@ first call of `notice`, which must precede every use of an inherited file, lock 
 
 from __future__ import annotations
 
-import mmap
 import os
 import sys
 import threading
@@ -15,9 +14,8 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from streamlog._native import speedups
+from streamlog.runtime import platform
 
-MADV_WIPEONFORK: Final = 18
-"""Linux's advice to give a forked child zeros instead of a copy. Python has no name for it."""
 PF_FORKNOEXEC: Final = 0x40
 """The flag in /proc/self/stat of a process that was forked and has not called `exec`."""
 
@@ -43,14 +41,11 @@ class _PidFlag:
 
 
 def _new_flag() -> Any:
-    if sys.platform == "linux":
-        page = mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE)
-        try:
-            page.madvise(MADV_WIPEONFORK)
-            return page
-        except OSError:
-            page.close()
-    return _PidFlag()
+    if not platform.IS_LINUX:
+        return _PidFlag()
+    from streamlog.runtime.platform.unix import page_wiped_on_fork
+
+    return page_wiped_on_fork() or _PidFlag()
 
 
 is_current: Final[Sequence[int]] = _new_flag()
@@ -73,7 +68,7 @@ def is_worker() -> bool:
     if _locks or (pools is not None and type(pools.current_process()).__name__ != "_MainProcess"):
         return True
     try:
-        with open("/proc/self/stat", "rb") as file:
+        with open(platform.proc_file("self/stat"), "rb") as file:
             return bool(int(file.read().rpartition(b")")[2].split()[6]) & PF_FORKNOEXEC)
     except (OSError, IndexError, ValueError):
         return False
@@ -86,12 +81,10 @@ def keep_from_children(sock: Any) -> None:
 
 def disconnect_inherited(descriptor: int) -> None:
     """Replace a child's copy of a socket with an unconnected one. The descriptor stays valid for its users."""
-    import _socket
+    from streamlog.runtime.platform.unix import disconnect
 
     if descriptor >= 0:
-        unconnected = _socket.socket(_socket.AF_UNIX)
-        os.dup2(unconnected.fileno(), descriptor, inheritable=False)
-        unconnected.close()
+        disconnect(descriptor)
 
 
 def _disconnect_sockets() -> None:
@@ -135,7 +128,7 @@ def _mark_current() -> None:
 _mark_current()
 in_child(_forking_threads.clear)
 in_child(_disconnect_sockets)
-os.register_at_fork(
+platform.register_at_fork(
     before=lambda: _forking_threads.add(threading.get_ident()),
     after_in_parent=lambda: _forking_threads.discard(threading.get_ident()),
     after_in_child=_after_fork,

@@ -9,7 +9,8 @@ from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import ConfigError, ListenerError, UnsupportedOperationError
-from streamlog.runtime import ThreadTask, forks, new_lock
+from streamlog.runtime import ThreadTask, forks, new_lock, platform
+from streamlog.runtime.platform.sockets import SOCKETS_MAX
 
 if TYPE_CHECKING:
     from socket import socket
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
 BODY_BYTES_MAX: Final = 16 * 1024 * 1024
-CONNECTIONS_MAX: Final = 500
+CONNECTIONS_MAX: Final = SOCKETS_MAX or 500
 _POLL_SECONDS: Final = 1
 
 
@@ -172,7 +173,7 @@ def _bound(host: str, port: int, feature: str) -> socket:
         forks.keep_from_children(bound)
         return bound
     except OSError as error:
-        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error
+        reason = os.strerror(code) if (code := platform.errno_of(error.errno or 0)) > 0 else error
         raise ListenerError(
             f"cannot start {feature} on {host}:{port}: {reason}; choose another port, or 0 for any free one"
         ) from error

@@ -16,13 +16,12 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-from streamlog.runtime import ERROR, Logger, ThreadWaiter, forks, is_main_thread, start_bare_thread
+from streamlog.runtime import ERROR, Logger, ThreadWaiter, forks, is_main_thread, platform, start_bare_thread
 
 if TYPE_CHECKING:
     from asyncio import AbstractEventLoop
@@ -163,9 +162,9 @@ def _install(loop: _Loop, numbers: tuple[int, ...]) -> None:
 
 def _is_handled_in_c(loop: _Loop) -> bool:
     """Return whether a server such as uWSGI has a SIGTERM handler, which Python does not know of."""
-    if loop.returning is not None or sys.platform != "linux":
+    if loop.returning is not None or not platform.IS_LINUX:
         return False
-    with suppress(OSError, IndexError), open("/proc/self/status", "rb") as file:
+    with suppress(OSError, IndexError), open(platform.proc_file("self/status"), "rb") as file:
         caught = int(file.read().partition(b"SigCgt:")[2].split()[0], 16)
         return bool(caught >> (signal.SIGTERM - 1) & 1)
     return False
@@ -219,7 +218,7 @@ def _kill_if_overdue() -> None:
 
     start_bare_thread(log)  # a thread that hangs may hold the lock of a log handler
     waiter.wait(1_000)
-    os.kill(os.getpid(), signal.SIGTERM)
+    platform.terminate_self()
     waiter.wait(1_000)
     os._exit(EXIT_CODE)  # the first process of a container ignores signals that have no handler
 
@@ -227,15 +226,17 @@ def _kill_if_overdue() -> None:
 def _before_fork() -> None:
     """Block SIGTERM, because Python discards a signal that a child catches before its hooks have run."""
     if signal.getsignal(signal.SIGTERM) is _on_signal:
-        _blocked_for_fork.set(
-            signal.SIGTERM not in signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-        )
+        from streamlog.runtime.platform.unix import set_signal_blocked
+
+        _blocked_for_fork.set(not set_signal_blocked(signal.SIGTERM, True))
 
 
 def _after_fork() -> None:
     if _blocked_for_fork.get():
+        from streamlog.runtime.platform.unix import set_signal_blocked
+
         _blocked_for_fork.set(False)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGTERM])
+        set_signal_blocked(signal.SIGTERM, False)
 
 
 def _reset_in_child() -> None:
@@ -247,4 +248,4 @@ def _reset_in_child() -> None:
 
 
 forks.in_child(_reset_in_child)
-os.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)
+platform.register_at_fork(before=_before_fork, after_in_parent=_after_fork, after_in_child=_after_fork)

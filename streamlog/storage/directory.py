@@ -32,6 +32,7 @@ from streamlog.errors import (
     StaleDirectoryError,
     StorageError,
 )
+from streamlog.runtime import platform
 from streamlog.storage.file_locks import FileLock
 from streamlog.storage.filesystem import (
     BROKER_PREFIX,
@@ -354,6 +355,8 @@ class ClusterDirectory:
                 self._stores_lock.release()
                 free_lock(self)
             self._presence()
+            if self.in_memory and platform.IS_WINDOWS:
+                remove_tree(self.location)  # LOCK may have kept its name until it was closed
 
     def _empty(self) -> None:
         """Delete the cluster.
@@ -361,6 +364,7 @@ class ClusterDirectory:
         FORMAT and LOCK are deleted last, so other processes see either a locked cluster or no cluster.
         """
         remove_files(self.location, UNCLOSED_FILE, JOURNAL_FILE)
+        self._stores_lock.release()  # Windows may not remove the folder of an open file
         for name in (GUESTS, LOCKS):
             remove_tree(os.path.join(self.location, name))
         for location in (self.metadata_path, *map(self.broker_path, self.brokers())):
@@ -417,3 +421,5 @@ def _release(path: str, descriptor: int, in_memory: bool, pid: int) -> None:
             remove_tree(path)
     finally:
         unlock(descriptor)
+    if in_memory and platform.IS_WINDOWS:
+        remove_tree(path)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from typing import Any, Final
 
-from streamlog.runtime import ThreadWaiter
+from streamlog.runtime import ThreadWaiter, platform
 from streamlog.storage.journal_format import JOURNAL_FILE, SLOTS_START, PendingCommit, read_frame
 
 WAIT_MS_MAX: Final = 1_000
@@ -46,7 +46,7 @@ class DurableSnapshots:
 
     def _pending(self) -> PendingCommit | None:
         try:
-            descriptor = os.open(self._journal, os.O_RDONLY)
+            descriptor = platform.open_descriptor(self._journal, os.O_RDONLY)
         except (FileNotFoundError, PermissionError):
             return None
         try:

@@ -42,17 +42,16 @@ from streamlog.errors import (
     StorageError,
     StoreFullError,
 )
-from streamlog.runtime import forks
+from streamlog.runtime import ThreadWaiter, forks, new_process_lock, platform
 from streamlog.runtime.address_space import address_space_hint, address_space_limit
-from streamlog.storage import failed_syncs, filesystem
+from streamlog.storage import failed_syncs, filesystem, map_size
 from streamlog.storage.durable_snapshots import DurableSnapshots
 from streamlog.storage.env_files import (
-    DISK_BYTES_MIN,
     Sync,
     check_complete,
+    claim_lock_file,
     create_store,
     has_data,
-    map_sizes,
     open_engine,
     open_with_readers,
     verify_file,
@@ -61,6 +60,7 @@ from streamlog.storage.env_transactions import EngineError, Snapshot, WriteTrans
 from streamlog.storage.filesystem import DATA_FILE
 from streamlog.storage.lmdb_errors import forked, inherited, named
 from streamlog.storage.lock_file import LockFileClaim, allocate_lock_file
+from streamlog.storage.map_size import DISK_BYTES_MIN
 from streamlog.storage.statistics import (
     EnvironmentStats,
     OldReader,
@@ -76,12 +76,14 @@ if TYPE_CHECKING:
 
     from streamlog.runtime import TurnLock
     from streamlog.storage.journal import Journal, JournaledStore
+    from streamlog.storage.private_mutexes import WriterClaim
     from streamlog.storage.replayed_store import ReplayedStore
 
 ResultT = TypeVar("ResultT")
 
 ADDRESS_SPACE_SHARE: Final = 1 / 16
 """The default share of the `ulimit -v` limit by which a store may grow. Threads and heap need the rest."""
+RESIZE_WAIT_MS_MAX: Final = 1_000
 PINS_MAX: Final = 2
 """The reader slots that the journal uses."""
 RECLAIM_RESERVE_SHARE: Final = 16
@@ -105,6 +107,7 @@ class Environment:
         "_forked",
         "_gate",
         "_has_new_name",
+        "_is_temporary",
         "newest_write",
         "_live_pages_max",
         "_readers",
@@ -137,7 +140,7 @@ class Environment:
         self.disk_bytes_max = disk_bytes_max
         self.closing = self.closed = self._forked = False
         self._engine = engine
-        self._claim: LockFileClaim | None = None
+        self._claim: LockFileClaim | WriterClaim | None = None
         self.journal: Journal | None = None
         """The directory's journal, if this store's commits are ordered with those of the others."""
         self.journaled: JournaledStore | None = None
@@ -158,6 +161,7 @@ class Environment:
         self._gate: TurnLock | None = None
         self._syncs_after_commit = False
         self._sync_failure = ""
+        self._is_temporary = filesystem.is_temporary(location)
         self._has_new_name = has_new_name
         """Whether the file and its directory are new, and their directory entries are not yet synced."""
         self._bytes_max = 0
@@ -217,21 +221,18 @@ class Environment:
         if failed_syncs.is_recorded(path):
             failed_syncs.check_store(path, read_only, verify_file)
         allocate_lock_file(path, max_readers + PINS_MAX * is_journaled, read_only, _is_open_here)
-        candidates = map_sizes(path, address_space_share) if map_bytes is None else (map_bytes,)
-        if disk_bytes_max is not None:
-            candidates = tuple(dict.fromkeys(min(disk_bytes_max, size) & ~4095 for size in candidates))
+        if platform.IS_WINDOWS:  # now, because LMDB is about to extend the file
+            check_complete(path, map_size.expected_bytes(path))
         if is_journaled:
             max_readers += PINS_MAX
-        engine_sync: Sync = "off" if is_journaled else sync
-        engine = open_with_readers(
-            path,
-            partial(open_engine, path, candidates, engine_sync, read_only, max_readers),
-            read_only,
-            _is_open_here,
-        )
+        engine_sync: Sync = "off" if is_journaled or filesystem.is_temporary(path) else sync
+        with map_size.candidates(path, address_space_share, read_only, map_bytes, disk_bytes_max) as sizes:
+            opener = partial(open_engine, path, sizes, engine_sync, read_only, max_readers)
+            engine = open_with_readers(path, opener, read_only, _is_open_here)
+        claim = None
         try:
-            claim = LockFileClaim(path) if filesystem.is_store_name(os.path.basename(path)) else None
-            check_complete(path, engine)
+            claim = claim_lock_file(path, read_only)
+            check_complete(path, (engine.info()["last_pgno"] + 1) * engine.stat()["psize"])
             # An explicit `map_bytes` also limits the size, so it needs a reserve for deletions too.
             bytes_max = map_bytes if disk_bytes_max is None else disk_bytes_max
             if map_bytes is None and address_space_limit() is not None:
@@ -253,6 +254,8 @@ class Environment:
             return environment
         except BaseException:
             engine.close()
+            if claim is not None:
+                claim.release()
             raise
 
     @classmethod
@@ -471,6 +474,8 @@ class Environment:
     def _sync(self, engine: lmdb.Environment) -> None:
         if self._sync_failure:
             self._refuse_unsynced()
+        if self._is_temporary:
+            return
         try:
             engine.sync(True)
         except lmdb.Error as error:
@@ -507,7 +512,11 @@ class Environment:
         except BaseException:
             self._close_token.append(None)  # interrupted, so let the next call finish the work
             raise
+        if self._claim is not None:
+            self._claim.release()
         self.closed, self._claim = True, None
+        if platform.IS_WINDOWS and not (self.read_only or self._is_temporary):
+            map_size.trim(self.location)
 
     def _live_engine(self) -> lmdb.Environment:
         if self.closing or self._forked:
@@ -540,19 +549,40 @@ class Environment:
 
     def _retry_snapshot(self, error: Exception) -> Snapshot:
         """Fix the cause of a failed snapshot and retry once. The reader is already in `_readers`."""
-        is_resized = isinstance(error, lmdb.MapResizedError) and len(self._readers) == 1
+        is_resized = isinstance(error, lmdb.MapResizedError) and (
+            platform.IS_WINDOWS or len(self._readers) == 1
+        )
         if not is_resized and not isinstance(error, lmdb.ReadersFullError):
             raise self.named(error) from error
         try:
             if not is_resized:
                 self.release_stale_readers()
+            elif platform.IS_WINDOWS:
+                self._map_whole_file()
             elif address_space_limit() is None:
                 self._engine.set_mapsize(0)  # 0 adopts the map size that the writer set
             else:
-                self._engine.set_mapsize(map_sizes(self.location, ADDRESS_SPACE_SHARE)[0])
+                self._engine.set_mapsize(map_size.default_sizes(self.location, ADDRESS_SPACE_SHARE)[0])
             return Snapshot(self, self._begin(None, None, False, True), self._readers)
         except EngineError as again:
             raise self.named(again) from again
+
+    def _map_whole_file(self) -> None:
+        """Adopt the size to which a writer has extended the file, unless other snapshots stay open for long."""
+        self._readers.pop()
+        try:
+            with _resizing:
+                self.pause(_resizing)
+                try:
+                    for _ in range(RESIZE_WAIT_MS_MAX):
+                        if self.is_idle:
+                            with map_size.candidates(self.location, 0, True) as sizes:
+                                return self._live_engine().set_mapsize(sizes[0])
+                        ThreadWaiter().wait(1)
+                finally:
+                    self.resume()
+        finally:
+            self._readers.append(None)
 
 
 def _check_options(sync: str, disk_bytes_max: int | None) -> None:
@@ -575,6 +605,7 @@ def _is_open_here(path: str) -> bool:
     )
 
 
+_resizing: Final = new_process_lock()
 _environments: weakref.WeakValueDictionary[int, Environment] = weakref.WeakValueDictionary()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import sys
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal
 
@@ -13,12 +14,12 @@ from streamlog.errors import (
     CorruptStoreError,
     StorageError,
 )
-from streamlog.runtime import ThreadWaiter
-from streamlog.runtime.address_space import address_space_limit
+from streamlog.runtime import ThreadWaiter, platform
 from streamlog.storage import filesystem
 from streamlog.storage.filesystem import DATA_FILE, remove_files
 from streamlog.storage.lmdb_errors import are_spare_pages, named
-from streamlog.storage.lock_file import wait_for_initialization
+from streamlog.storage.lock_file import LockFileClaim, wait_for_initialization
+from streamlog.storage.map_size import DISK_BYTES_MIN
 from streamlog.storage.statistics import (
     is_being_read,
 )
@@ -26,13 +27,15 @@ from streamlog.storage.statistics import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from streamlog.storage.private_mutexes import WriterClaim
+
 
 Sync = Literal["full", "normal", "off"]
 NEW_DATA_FILE: Final = "data.mdb.new"
 LIB_VERSION: Final = 0  # LMDB 0.9's file format, regardless of LMDB_DEFAULT_LIB_VERSION
-MAP_BYTES: Final = (1 << 40, 1 << 38, 1 << 34, 1 << 30)
 SAME_PID_MS_MAX: Final = 200
-DISK_BYTES_MIN: Final = 1 << 20
+HAS_PRIVATE_MUTEXES: Final = not (platform.IS_LINUX or platform.IS_WINDOWS) and sys.maxsize > 1 << 32
+"""Whether only the writer uses LMDB's mutexes, because a killed process would not release them."""
 
 
 def has_data(path: str) -> bool:
@@ -61,22 +64,13 @@ def create_store(path: str) -> None:
             mode=filesystem.DIRECTORY_MODE,
             lib_version=LIB_VERSION,
         ) as engine:
-            engine.sync(True)
+            if not filesystem.is_temporary(path):
+                engine.sync(True)
         os.rename(new_file, os.path.join(path, DATA_FILE))
     except lmdb.Error as error:
         raise named(error, path, NEW_DATA_FILE) from error
     except OSError as error:
         raise filesystem.failed(f"create a store in {path}", path, error) from error
-
-
-def map_sizes(path: str, address_space_share: float) -> tuple[int, ...]:
-    """Return the map sizes to try, largest first."""
-    limit = address_space_limit()
-    if limit is None:
-        return MAP_BYTES
-    file_bytes = os.stat(os.path.join(path, DATA_FILE)).st_size
-    growth_bytes = min(int(limit * address_space_share), MAP_BYTES[0])
-    return tuple((file_bytes + max(growth_bytes >> shift, DISK_BYTES_MIN)) & ~0xFFFF for shift in (0, 2, 4))
 
 
 def open_with_readers(
@@ -88,19 +82,34 @@ def open_with_readers(
     """Open LMDB with the way of registering snapshots that suits this process."""
     if read_only and not filesystem.can_register_reader(path):
         return opener(False)
-    if read_only and not is_open_here(path):
+    if HAS_PRIVATE_MUTEXES and not is_open_here(path):
+        from streamlog.storage import private_mutexes, registered_store
+
+        if read_only:
+            return registered_store.open_registered(path, opener, private_mutexes.MutexFreeTable)
+        wait_for_initialization(path, until_unused=True)
+        return opener(True)
+    if read_only and platform.IS_LINUX and not is_open_here(path):
         from streamlog.storage import reader_table, registered_store
 
         if reader_table.is_supported():
-            return registered_store.open_registered(
-                path, partial(_open_when_free, path, opener, is_open_here)
-            )
+            opener = partial(_open_when_free, path, opener, is_open_here)
+            return registered_store.open_registered(path, opener, reader_table.ReaderTable)
     engine = _open_when_free(path, opener, is_open_here, True)
     # A killed process with the same pid (often 1 in containers) may have left a stale reader slot.
     if is_being_read(engine):
         engine.close()
         engine = _open_when_free(path, opener, is_open_here, True)
     return engine
+
+
+def claim_lock_file(path: str, read_only: bool) -> LockFileClaim | WriterClaim | None:
+    """Return the claim on the lock file that a process keeps while it has a store open. Raises StorageError."""
+    if HAS_PRIVATE_MUTEXES and not read_only:
+        from streamlog.storage import private_mutexes
+
+        return private_mutexes.WriterClaim(path)
+    return LockFileClaim(path) if filesystem.is_store_name(os.path.basename(path)) else None
 
 
 def _open_when_free(
@@ -113,7 +122,8 @@ def _open_when_free(
         try:
             return opener(locks)
         except StorageError as error:
-            if error.facts.get("errno") != errno.EAGAIN:
+            # On Windows, the mutexes are missing if their last user closes the store at this moment.
+            if error.facts.get("errno") != (errno.ENOENT if platform.IS_WINDOWS else errno.EAGAIN):
                 raise
         ThreadWaiter().wait(1)
     return opener(locks)
@@ -140,16 +150,17 @@ def open_engine(
             )
         except lmdb.Error as error:
             # RLIMIT_AS, a container or an old kernel may reject a large map.
-            no_memory = isinstance(error, lmdb.MemoryError) or error.code == errno.ENOMEM
-            if no_memory and index + 1 < len(candidates):
+            # Windows also needs the disk space, unless the file is sparse.
+            code = platform.errno_of(getattr(error, "code", 0))
+            is_too_large = code == errno.ENOMEM or (platform.IS_WINDOWS and code == errno.ENOSPC)
+            if (is_too_large or isinstance(error, lmdb.MemoryError)) and index + 1 < len(candidates):
                 continue
             raise named(error, path, DATA_FILE) from error
     raise AssertionError("no map size to try")
 
 
-def check_complete(path: str, engine: lmdb.Environment) -> None:
+def check_complete(path: str, file_bytes_expected: int) -> None:
     """Reject a truncated data file. Touching a missing page would kill the process with SIGBUS."""
-    file_bytes_expected = (engine.info()["last_pgno"] + 1) * engine.stat()["psize"]
     file = os.path.join(path, DATA_FILE)
     if os.stat(file).st_size >= file_bytes_expected:
         return

@@ -11,6 +11,7 @@ import lmdb
 import msgspec
 
 from streamlog.errors import ClosedError
+from streamlog.runtime import platform
 
 if TYPE_CHECKING:
     from streamlog.storage.env import Environment
@@ -131,7 +132,8 @@ class WriteTransaction(msgspec.Struct, gc=False, eq=False):
             self.transaction.commit()
         except EngineError as error:
             # Such a commit also syncs the meta page of the previous one, and LMDB does not say which call failed.
-            if environment.sync_mode == "normal" and store is None and getattr(error, "code", 0) == errno.EIO:
+            code = platform.errno_of(getattr(error, "code", 0))
+            if environment.sync_mode == "normal" and store is None and code == errno.EIO:
                 environment._fail_sync(error)
             raise environment.named(error) from error
         if environment._syncs_after_commit:

@@ -15,8 +15,9 @@ from contextlib import suppress
 from typing import Final
 
 from streamlog.errors import CorruptStoreError
-from streamlog.runtime import WARNING, Logger
+from streamlog.runtime import WARNING, Logger, platform
 from streamlog.storage import filesystem
+from streamlog.storage.journal_format import used_bytes
 
 SYNC_FAILED: Final = "SYNC_FAILED"
 _BLOCK_BYTES: Final = 1 << 20
@@ -25,7 +26,11 @@ _BLOCK_BYTES: Final = 1 << 20
 def record(folder: str) -> None:
     """Record a failed sync of a file in `folder`, as far as the disk still allows."""
     with suppress(OSError):  # the caller reports the failed sync
-        os.close(os.open(os.path.join(folder, SYNC_FAILED), os.O_RDONLY | os.O_CREAT, filesystem.FILE_MODE))
+        os.close(
+            platform.open_descriptor(
+                os.path.join(folder, SYNC_FAILED), os.O_RDONLY | os.O_CREAT, filesystem.FILE_MODE
+            )
+        )
         filesystem.sync_directory(folder)
 
 
@@ -54,8 +59,9 @@ def write_again(file: str) -> None:
     """Write all of a file's contents to disk, including pages that the system has given up. Raises OSError."""
     with open(file, "r+b", buffering=0) as opened:
         descriptor, position = opened.fileno(), 0
-        while block := os.pread(descriptor, _BLOCK_BYTES, position):
-            position += os.pwrite(descriptor, block, position)
+        end = used_bytes(descriptor)
+        while position < end and (block := platform.pread(descriptor, _BLOCK_BYTES, position)):
+            position += platform.pwrite(descriptor, block, position)
         filesystem.sync_data(descriptor)
 
 

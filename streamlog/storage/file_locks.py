@@ -12,12 +12,11 @@ Source: flock(2).
 
 from __future__ import annotations
 
-import fcntl
 import os
 import weakref
 from contextlib import suppress
 
-from streamlog.runtime import forks
+from streamlog.runtime import forks, platform
 from streamlog.runtime.clock import give_way
 from streamlog.storage.filesystem import DIRECTORY_MODE, FILE_MODE, failed
 from streamlog.storage.permissions import give_away
@@ -42,7 +41,9 @@ class FileLock:
         if self.descriptor >= 0:
             return True
         try:
-            self.descriptor = _create(self.path) if self._creates else os.open(self.path, os.O_RDONLY)
+            self.descriptor = (
+                _create(self.path) if self._creates else platform.open_descriptor(self.path, os.O_RDONLY)
+            )
             _open_locks.add(self)
             if _lock(self.descriptor):
                 return True
@@ -62,7 +63,7 @@ class FileLock:
             return
         # Closing is not enough, as a starting subprocess briefly shares the descriptor. Unlocking first also lets
         # the next call finish if this one is interrupted.
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        platform.flock(descriptor, platform.LOCK_UN)
         if self.descriptor == descriptor:
             self.descriptor = -1
             os.close(descriptor)
@@ -71,7 +72,7 @@ class FileLock:
 def is_locked(path: str) -> bool:
     """Return whether any process, including this one, holds a `FileLock` on the file."""
     try:
-        descriptor = os.open(path, os.O_RDONLY)
+        descriptor = platform.open_descriptor(path, os.O_RDONLY)
     except (FileNotFoundError, NotADirectoryError):
         return False
     except OSError:
@@ -86,7 +87,7 @@ def _create(path: str) -> int:
     folder = os.path.dirname(path)
     with suppress(FileExistsError):
         os.mkdir(folder, DIRECTORY_MODE)
-    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, FILE_MODE)
+    descriptor = platform.open_descriptor(path, os.O_RDWR | os.O_CREAT | platform.O_NOFOLLOW, FILE_MODE)
     give_away(os.path.dirname(folder))
     return descriptor
 
@@ -94,7 +95,7 @@ def _create(path: str) -> int:
 def _lock(descriptor: int) -> bool:
     for _ in range(_INSPECTIONS_MAX):
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            platform.flock(descriptor, platform.LOCK_EX | platform.LOCK_NB)
             return True
         except BlockingIOError:
             if not _can_share(descriptor):
@@ -105,10 +106,10 @@ def _lock(descriptor: int) -> bool:
 
 def _can_share(descriptor: int) -> bool:
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        platform.flock(descriptor, platform.LOCK_SH | platform.LOCK_NB)
     except BlockingIOError:
         return False
-    fcntl.flock(descriptor, fcntl.LOCK_UN)
+    platform.flock(descriptor, platform.LOCK_UN)
     return True
 
 

@@ -1,15 +1,13 @@
 """File system helpers: detecting network mounts and full disks, and syncing files and directories.
 
-Sources: proc(5) "/proc/[pid]/mountinfo"; lmdb.h "Caveats" (never on a remote file system); fsync(2),
-including the macOS version.
-Not implemented: detection outside Linux, where `file_system_type` returns None and nothing is rejected.
+Sources: proc(5) "/proc/[pid]/mountinfo"; lmdb.h "Caveats" (never on a remote file system).
+Not implemented: detection on macOS, where `file_system_type` returns None and nothing is rejected.
 """
 
 from __future__ import annotations
 
 import errno
 import os
-import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
@@ -23,6 +21,7 @@ from streamlog.errors import (
     StorageError,
     StreamlogError,
 )
+from streamlog.runtime import platform
 from streamlog.runtime.prefork import stop_if_reloading
 
 if TYPE_CHECKING:
@@ -42,8 +41,7 @@ NETWORK_FILE_SYSTEMS: Final = frozenset(
 `fakeowner` is the type of a host directory that Docker Desktop mounts in a container.
 """
 
-MOUNTINFO: Final = "/proc/self/mountinfo"
-BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
+MOUNTINFO: Final = platform.proc_file("self/mountinfo")
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
 DISK_FULL_BYTES: Final = 1 << 20
@@ -59,6 +57,11 @@ BROKER_PREFIX: Final = "broker-"
 STREAMS: Final = "streams"
 FULL_CODES: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})
 PERMISSION_CODES: Final = frozenset({errno.EACCES, errno.EROFS, errno.EPERM})
+
+free_bytes, sync_file, sync_data = platform.free_bytes, platform.sync_file, platform.sync_data
+boot_id = cache(platform.boot_id)
+temporary_directories: Final[set[str]] = set()
+"""The directories of this process's ":memory:" clusters. Nothing in them is synced."""
 
 
 def failed(doing: str, path: AnyPath, error: OSError) -> StorageError:
@@ -116,7 +119,7 @@ def file_system_type(path: AnyPath, mountinfo: str | None = None) -> str | None:
         try:
             mountinfo = _read_text(MOUNTINFO)
         except OSError:
-            return None
+            return platform.volume_type(path)
     location = os.path.realpath(path)
     best_length, best_type = -1, None
     for line in mountinfo.splitlines():
@@ -160,26 +163,15 @@ def reject_network_file_system(path: AnyPath) -> None:
         )
 
 
-def free_bytes(path: AnyPath) -> int | None:
-    """Return the bytes available to an unprivileged process at `path`, or None if that is unknown."""
-    try:
-        facts = os.statvfs(path)
-    except OSError:
-        return None
-    return facts.f_bavail * facts.f_frsize
-
-
 def is_full(path: AnyPath, file: AnyPath) -> bool:
     """Return whether a full disk at `path` or the file size limit explains a failed write to `file`."""
     free = free_bytes(path)
     if free is not None and free < DISK_FULL_BYTES:
         return True
+    limit = platform.resource_limit("FSIZE")
     try:
-        import resource
-
-        limit = resource.getrlimit(resource.RLIMIT_FSIZE)[0]
-        return limit != resource.RLIM_INFINITY and os.stat(file).st_size + DISK_FULL_BYTES > limit
-    except (ImportError, OSError):
+        return limit is not None and os.stat(file).st_size + DISK_FULL_BYTES > limit
+    except OSError:
         return False
 
 
@@ -191,54 +183,32 @@ def device(path: AnyPath) -> int | None:
         return None
 
 
-def sync_file(descriptor: int) -> None:
-    """Flush a file's contents, or a directory's entries, to disk."""
-    import fcntl
-
-    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_sync is not None:  # on macOS, fsync leaves the data in the drive's cache
-        try:
-            fcntl.fcntl(descriptor, full_sync)
-            return
-        except OSError:
-            pass  # some file systems lack it; fsync reports any other error
-    os.fsync(descriptor)
-
-
-def sync_data(descriptor: int) -> None:
-    """Flush a file's contents and size to disk, but not its modification time."""
-    if sys.platform == "linux":
-        os.fdatasync(descriptor)
-    else:
-        sync_file(descriptor)
-
-
-@cache
-def boot_id() -> str:
-    """Return an id that changes when the machine restarts, or "" if the system has none."""
-    try:
-        return _read_text(BOOT_ID).strip()
-    except OSError:
-        return ""
+def is_temporary(path: AnyPath) -> bool:
+    """Return whether a path is in one of the `temporary_directories`, or is one."""
+    location = os.fspath(path)
+    while temporary_directories and location not in temporary_directories:
+        location, name = os.path.split(location)
+        if not name:
+            return False
+    return location in temporary_directories
 
 
 def sync_directory(path: AnyPath) -> None:
     """Sync a directory, so that its entries survive a power loss."""
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        sync_file(descriptor)
-    finally:
-        os.close(descriptor)
+    if not is_temporary(path):
+        platform.sync_directory(path)
 
 
 def sync_new_directory(path: AnyPath) -> None:
     """Sync a directory and its parent, so that the directory itself also survives a power loss."""
+    if is_temporary(path):
+        return
     location = os.path.realpath(path)
     sync_directory(location)
     try:
         sync_directory(os.path.dirname(location))
     except PermissionError:
-        os.sync()  # the parent is not readable, so it cannot be opened and synced on its own
+        platform.sync_everything()  # the parent is not readable, so it cannot be opened and synced on its own
 
 
 def make_directory(path: AnyPath) -> None:
@@ -285,4 +255,17 @@ def remove_files(path: str, *names: str) -> None:
 def remove_tree(path: str) -> None:
     import shutil
 
+    temporary_directories.discard(path)
     shutil.rmtree(path, ignore_errors=True)
+
+
+def write_atomically(path: str, content: bytes) -> None:
+    """Create or replace a small file durably, by way of a file whose name ends in ".new". Raises OSError."""
+    draft, flags = f"{path}.new", os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+    with open(platform.open_descriptor(draft, flags, FILE_MODE), "wb") as file:
+        file.write(content)
+        file.flush()
+        if not is_temporary(path):
+            sync_file(file.fileno())
+    platform.replace(draft, path)
+    sync_new_directory(os.path.dirname(path))

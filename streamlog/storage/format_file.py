@@ -19,12 +19,11 @@ from streamlog.errors import (
     UnsupportedFormatError,
 )
 from streamlog.storage.filesystem import (
-    FILE_MODE,
     FORMAT_FILE,
     LOST_AND_FOUND,
     failed,
     sync_file,
-    sync_new_directory,
+    write_atomically,
 )
 from streamlog.storage.ownership import (
     LOCK_FILE,
@@ -103,15 +102,7 @@ def ensure_format(path: str, written_by: str) -> StoreFormat:
     store_format = read_format(path)
     if store_format is not None:
         return store_format
-    temp_file = os.path.join(path, FORMAT_TEMP_FILE)
-    with open(
-        os.open(temp_file, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, FILE_MODE), "w", encoding="utf-8"
-    ) as file:
-        file.write(_format_text(written_by))
-        file.flush()
-        sync_file(file.fileno())
-    os.rename(temp_file, os.path.join(path, FORMAT_FILE))
-    sync_new_directory(path)
+    write_atomically(os.path.join(path, FORMAT_FILE), _format_text(written_by).encode())
     return StoreFormat(FORMAT_NUMBER, written_by)
 
 

@@ -15,6 +15,7 @@ from typing import Any
 
 import msgspec
 
+from streamlog.runtime import platform
 from streamlog.storage.file_locks import FileLock, is_locked
 from streamlog.storage.filesystem import failed
 from streamlog.storage.ownership import GUESTS
@@ -56,7 +57,7 @@ class Presence:
     def restore(self) -> None:
         """Create the file again if it was deleted. Raises StorageError."""
         if self.is_deleted():
-            self._create(os.pread(self._lock.descriptor, os.fstat(self._lock.descriptor).st_size, 0))
+            self._create(platform.pread(self._lock.descriptor, os.fstat(self._lock.descriptor).st_size, 0))
 
     def _create(self, content: bytes) -> None:
         lock = FileLock(self._lock.path)
@@ -144,7 +145,7 @@ def read_guest(location: str, incarnation: str) -> GuestFile:
     """Combine the lines of a guest's file. Incomplete lines are ignored."""
     guest = GuestFile(incarnation)
     try:
-        with open(_path(location, incarnation), "rb") as file:
+        with open(_path(location, incarnation), "rb", opener=platform.open_descriptor) as file:
             lines = file.read().splitlines()
     except OSError:
         return guest

@@ -34,7 +34,7 @@ import msgspec
 
 from streamlog._native import speedups
 from streamlog.errors import StorageError
-from streamlog.runtime import Runtime, Service, SystemRandom
+from streamlog.runtime import Runtime, Service, SystemRandom, platform
 from streamlog.storage import failed_syncs, filesystem
 from streamlog.storage import journal_format as layout
 from streamlog.storage.journal_format import RING_END, RING_START, Header, SteadyState, SteadyStore, Unclosed
@@ -81,7 +81,7 @@ class JournaledStore:
         """Describe the latest commit."""
         meta = layout.newest_meta(self.descriptor)
         return SteadyStore(
-            self.name, meta, layout.root_crc(self.descriptor, meta), os.fstat(self.descriptor).st_size
+            self.name, meta, layout.root_crc(self.descriptor, meta), layout.used_bytes(self.descriptor)
         )
 
     def pinned_commits(self) -> list[int]:
@@ -192,7 +192,9 @@ class Journal:
         frame = layout.framed(Unclosed(self._id, self.steady_number, metadata_commit, self.syncs_commits))
         try:
             with open(
-                os.open(path, os.O_WRONLY | os.O_CREAT, filesystem.FILE_MODE), "wb", buffering=0
+                platform.open_descriptor(path, os.O_WRONLY | os.O_CREAT, filesystem.FILE_MODE),
+                "wb",
+                buffering=0,
             ) as file:
                 layout.write_all(file.fileno(), frame, 0)
                 filesystem.sync_file(file.fileno())
@@ -216,7 +218,7 @@ class Journal:
         """Start journaling the store in `file`, which LMDB has opened without syncing."""
         name = os.path.basename(os.path.dirname(file))
         with self.lock:
-            store = JournaledStore(name, engine, os.open(file, os.O_RDWR))
+            store = JournaledStore(name, engine, platform.open_descriptor(file, os.O_RDWR))
             self._stores.append(store)
             return store
 

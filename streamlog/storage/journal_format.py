@@ -20,6 +20,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 import msgspec
 from google_crc32c import value as crc32c
 
+from streamlog.runtime import platform
 from streamlog.storage.bit_errors import corrected
 from streamlog.storage.filesystem import METADATA
 
@@ -39,7 +40,7 @@ _PAGE_HEADER: Final = Struct("NHHI")
 PAGE_HEADER_BYTES: Final = _PAGE_HEADER.size
 META: Final = Struct("IIPN" + "IHHNNNNN" * 2 + "NN")
 """LMDB's MDB_meta: a header, the free list's tree, the main tree, the last page and the transaction id."""
-_PAGE_BYTES, _MAIN_ROOT, _TRANSACTION_ID = 4, 19, 21
+_PAGE_BYTES, _MAIN_ROOT, _LAST_PAGE, _TRANSACTION_ID = 4, 19, 20, 21
 
 Changes = list[bytes | None]
 """Alternating keys and values. A value of None deletes the key."""
@@ -132,13 +133,13 @@ def read_frame(
 
     With `corrects`, a frame in which one bit has flipped counts as intact.
     """
-    header = os.pread(descriptor, FRAME.size, position)
+    header = platform.pread(descriptor, FRAME.size, position)
     stored_size, crc = FRAME.unpack(header) if len(header) == FRAME.size else (0, 0)
     other_sizes = [stored_size ^ 1 << bit for bit in range(32)] if corrects and crc else []
     for size in (stored_size, *other_sizes):
         if not 0 < size <= end - position - FRAME.size:
             continue
-        body: bytes | None = os.pread(descriptor, size, position + FRAME.size)
+        body: bytes | None = platform.pread(descriptor, size, position + FRAME.size)
         if body is not None and crc32c(body) != crc:
             body = corrected(body, crc) if corrects and size == stored_size else None
         if body is not None and len(body) == size:
@@ -203,14 +204,16 @@ def remove_unclosed(location: str) -> None:
 
 def newest_meta(descriptor: int) -> bytes:
     """Return the meta page contents of the latest commit in an LMDB file. Raises struct.error if it is short."""
-    first = os.pread(descriptor, META.size, PAGE_HEADER_BYTES)
-    second = os.pread(descriptor, META.size, page_bytes_of(first) + PAGE_HEADER_BYTES)
+    first = platform.pread(descriptor, META.size, PAGE_HEADER_BYTES)
+    second = platform.pread(descriptor, META.size, page_bytes_of(first) + PAGE_HEADER_BYTES)
     return max(first, second, key=transaction_id_of)
 
 
 def valid_metas(descriptor: int, page_bytes: int) -> list[bytes]:
     """Return the contents of those meta pages of an LMDB file that LMDB would accept."""
-    pages = [os.pread(descriptor, PAGE_HEADER_BYTES + META.size, number * page_bytes) for number in (0, 1)]
+    pages = [
+        platform.pread(descriptor, PAGE_HEADER_BYTES + META.size, number * page_bytes) for number in (0, 1)
+    ]
     return [
         meta
         for number, page in enumerate(pages)
@@ -218,6 +221,23 @@ def valid_metas(descriptor: int, page_bytes: int) -> list[bytes]:
         and len(meta := page[PAGE_HEADER_BYTES:]) == META.size
         and is_meta(meta)
     ]
+
+
+def committed_bytes(descriptor: int) -> int | None:
+    """Return the size of the pages that an LMDB file's commits have allocated, or None if its header is damaged."""
+    first = platform.pread(descriptor, META.size, PAGE_HEADER_BYTES)
+    metas = (
+        valid_metas(descriptor, page_bytes_of(first)) if len(first) == META.size and is_meta(first) else []
+    )
+    if len(metas) < 2:
+        return None
+    return page_bytes_of(first) * (1 + max(int(META.unpack(meta)[_LAST_PAGE]) for meta in metas))
+
+
+def used_bytes(descriptor: int) -> int:
+    """Return a file's size, without the part that LMDB on Windows adds for its map (see `map_size`)."""
+    size = os.fstat(descriptor).st_size
+    return min(size, committed_bytes(descriptor) or size) if platform.IS_WINDOWS else size
 
 
 def meta_header(number: int) -> bytes:
@@ -261,11 +281,11 @@ def root_crc(descriptor: int, meta: bytes) -> int:
 def root_page(descriptor: int, meta: bytes) -> bytes:
     page_bytes, root = page_bytes_of(meta), META.unpack(meta)[_MAIN_ROOT]
     is_empty = root == 2 ** (8 * Struct("N").size) - 1
-    return b"" if is_empty else os.pread(descriptor, page_bytes, root * page_bytes)
+    return b"" if is_empty else platform.pread(descriptor, page_bytes, root * page_bytes)
 
 
 def write_all(descriptor: int, data: bytes, position: int) -> None:
     """Write all of `data`. After a short write, the next call raises the reason."""
-    written = os.pwrite(descriptor, data, position)
+    written = platform.pwrite(descriptor, data, position)
     while written < len(data):
-        written += os.pwrite(descriptor, data[written:], position + written)
+        written += platform.pwrite(descriptor, data[written:], position + written)

@@ -21,6 +21,7 @@ import msgspec
 
 from streamlog.errors import CorruptStoreError
 from streamlog.errors.wording import plural
+from streamlog.runtime import platform
 from streamlog.storage import journal_format as layout
 from streamlog.storage.bit_errors import corrected
 from streamlog.storage.filesystem import DATA_FILE, METADATA, store_names
@@ -94,7 +95,7 @@ def inspect(location: str) -> Inspection:
     """Inspect the journal of a directory that has no owner. Raises OSError."""
     found, unclosed = Inspection(location), layout.read_unclosed(location)
     try:
-        descriptor = os.open(os.path.join(location, JOURNAL_FILE), os.O_RDONLY)
+        descriptor = platform.open_descriptor(os.path.join(location, JOURNAL_FILE), os.O_RDONLY)
     except FileNotFoundError:
         found.damage = f"{JOURNAL_FILE} is missing, so {_UNKNOWN_EXTENT}" if unclosed else ""
         return found
@@ -244,7 +245,7 @@ class _Ring:
 
     def _has_next_sequence(self, start: int) -> bool:
         """Return whether a frame has the next sequence number, except for one bit, or is merely an older entry."""
-        stored = os.pread(self._descriptor, _SEQUENCE_BYTES.stop, start)[_SEQUENCE_BYTES]
+        stored = platform.pread(self._descriptor, _SEQUENCE_BYTES.stop, start)[_SEQUENCE_BYTES]
         difference = int.from_bytes(stored, "big") ^ int.from_bytes(
             msgspec.msgpack.encode(self._sequence), "big"
         )
@@ -255,7 +256,7 @@ class _Ring:
 
     def _later_entries(self) -> Iterator[JournalEntry]:
         """Search the ring for the intact entries after the missing one, by the high bytes of their numbers."""
-        data = os.pread(self._descriptor, min(os.fstat(self._descriptor).st_size, RING_END), 0)
+        data = platform.pread(self._descriptor, min(os.fstat(self._descriptor).st_size, RING_END), 0)
         for sequence in (self._sequence, self._sequence + 2**24):
             high_bytes, position = (
                 msgspec.msgpack.encode(sequence)[:6],

@@ -26,6 +26,7 @@ from streamlog.errors import (
     StoreFullError,
     UnsupportedFormatError,
 )
+from streamlog.runtime import platform
 from streamlog.runtime.address_space import address_space_hint
 from streamlog.runtime.prefork import stop_if_reloading
 from streamlog.storage import filesystem
@@ -36,6 +37,9 @@ _FOREIGN: Final = frozenset({"VersionMismatchError", "InvalidError"})
 _MAGIC: Final = pack("=I", 0xBEEFC0DE)
 _MAGIC_OFFSET: Final = calcsize("N") + 8  # in LMDB 0.9, after a page number and four 16-bit fields
 _CORRUPT: Final = frozenset({"CorruptedError", "PageNotFoundError", "PanicError", "PageFullError"})
+_WINDOWS_HINT: Final = (
+    ". On Windows, a store's growth is limited while it is open; open it again, or set map_bytes"
+)
 
 
 inherited: Final[set[str]] = set()
@@ -74,7 +78,7 @@ def named(error: Exception, path: str, data_file: str, engine: Any = None) -> Ex
     stop_if_reloading()  # as in `filesystem.failed`
     name, text = type(error).__name__, str(error)
     file = os.path.join(path, data_file)
-    code: int = getattr(error, "code", 0)
+    code = platform.errno_of(getattr(error, "code", 0))
     if isinstance(error, struct_error):
         return CorruptStoreError(
             f"{file} is corrupt: a key or value has an invalid length ({text}); run `streamlog verify`",
@@ -151,9 +155,10 @@ def _full(path: str, engine: Any) -> StoreFullError:
             path=path,
             reader_pid=reader.pid,
         )
+    hint = _WINDOWS_HINT if platform.IS_WINDOWS else address_space_hint()
     return StoreFullError(
         f"the store {path} is full (it has reached its map size or disk_bytes_max), and this write was not "
-        f"stored; shorten retention, delete records or topics, or raise disk_bytes_max{address_space_hint()}",
+        f"stored; shorten retention, delete records or topics, or raise disk_bytes_max{hint}",
         path=path,
     )
 

@@ -5,25 +5,24 @@ LMDB leaves the file sparse. On a full disk, a write to a mapped page without a 
 
 from __future__ import annotations
 
-import errno
-import fcntl
 import os
 import sys
 from collections.abc import Callable
 from contextlib import suppress
-from struct import Struct
 from typing import Final
 
 from streamlog.errors import StorageError
+from streamlog.runtime import platform
 from streamlog.storage import filesystem
 from streamlog.storage.ownership import lock_holder
 from streamlog.storage.stopped_processes import wait_for_process
 
+if not platform.IS_WINDOWS:
+    from streamlog.runtime.platform import unix
+
 LOCK_SLOT_BYTES: Final = 64
 LOCK_BYTES_MIN: Final = 4096
 """The part of the file that holds its header and the first 62 readers."""
-BYTE_LOCK: Final = Struct("hhqqi4x")
-"""`struct flock` on 64-bit Linux."""
 _CLAIM_BYTES: Final = 1 << 32
 
 
@@ -39,7 +38,7 @@ class LockFileClaim:
 
     def __init__(self, path: str) -> None:
         """Raises StorageError if another process uses the same data file with another lock file."""
-        if sys.platform == "linux" and sys.maxsize > _CLAIM_BYTES and self._finds_other_claim(path):
+        if platform.IS_LINUX and sys.maxsize > _CLAIM_BYTES and self._finds_other_claim(path):
             self.release()
             raise StorageError(
                 f"{os.path.join(path, filesystem.ENGINE_LOCK)} was deleted or replaced while another process was "
@@ -52,17 +51,13 @@ class LockFileClaim:
         try:
             start = os.stat(os.path.join(path, filesystem.DATA_FILE)).st_ino % (1 << 30) * _CLAIM_BYTES
             own = start + 1 + os.stat(os.path.join(path, filesystem.ENGINE_LOCK)).st_ino % (_CLAIM_BYTES - 2)
-            self._descriptor = os.open(path, os.O_RDONLY)
-            self._request(fcntl.F_OFD_SETLK, fcntl.F_RDLCK, own, own + 1)
-            below = self._request(fcntl.F_OFD_GETLK, fcntl.F_WRLCK, start, own)
-            above = self._request(fcntl.F_OFD_GETLK, fcntl.F_WRLCK, own + 1, start + _CLAIM_BYTES)
+            self._descriptor = platform.open_descriptor(path, os.O_RDONLY)
+            unix.lock_bytes_for_file(self._descriptor, unix.SHARED, own)
+            below = unix.holder_of_bytes(self._descriptor, start, own - start)
+            above = unix.holder_of_bytes(self._descriptor, own + 1, start + _CLAIM_BYTES - own - 1)
         except OSError:
             return False  # a read-only store may have no lock file, and a file system no such locks
-        return {below, above} != {fcntl.F_UNLCK}
-
-    def _request(self, command: int, kind: int, start: int, end: int) -> int:
-        request = BYTE_LOCK.pack(kind, os.SEEK_SET, start, end - start, 0)
-        return int(BYTE_LOCK.unpack(fcntl.fcntl(self._descriptor, command, request))[0])
+        return (below, above) != (None, None)
 
     def release(self) -> None:
         descriptor, self._descriptor = self._descriptor, -1
@@ -78,6 +73,8 @@ def allocate_lock_file(
     path: str, max_readers: int, read_only: bool, is_open_here: Callable[[str], bool]
 ) -> None:
     """Allocate the lock file of the store in `path`, creating it if necessary. Raises DiskFullError."""
+    if platform.IS_WINDOWS:
+        return  # the file is not sparse there
     file = os.path.join(path, filesystem.ENGINE_LOCK)
     with filesystem.translated(f"allocate {file}", path):
         status = os.stat(file) if os.path.exists(file) else None
@@ -87,39 +84,29 @@ def allocate_lock_file(
         if (read_only and not filesystem.can_register_reader(path)) or is_open_here(path):
             return  # closing another descriptor of the file would release this process's locks on it
         try:
-            _allocate(file, size)
+            unix.allocate(file, size, filesystem.FILE_MODE)
         except OSError as error:
             if error.errno not in filesystem.FULL_CODES:
                 raise
-            _allocate(file, min(size, LOCK_BYTES_MIN))  # a full store must open
+            unix.allocate(file, min(size, LOCK_BYTES_MIN), filesystem.FILE_MODE)  # a full store must open
 
 
-def wait_for_initialization(path: str) -> None:
+def wait_for_initialization(path: str, *, until_unused: bool = False) -> None:
     """Wait while another process initializes the lock file, for which LMDB would wait without a limit.
 
-    The store must not be open in this process. Raises StreamlogTimeoutError.
+    The store must not be open in this process. With `until_unused`, also wait for the processes that LMDB has
+    registered as users of the file. Raises StreamlogTimeoutError.
     """
-    file = os.path.join(path, filesystem.ENGINE_LOCK)
-    with suppress(FileNotFoundError, PermissionError), open(file, "rb", buffering=0) as opened:
-
-        def can_share() -> bool:
-            try:
-                fcntl.lockf(opened, fcntl.LOCK_SH | fcntl.LOCK_NB, 1)  # closing the file releases it
-            except OSError as error:
-                return error.errno not in (errno.EAGAIN, errno.EACCES)
-            return True
-
-        wait_for_process(can_share, path, lambda: lock_holder(file))
-
-
-def _allocate(file: str, size: int) -> None:
-    if not hasattr(os, "posix_fallocate"):
+    if platform.IS_WINDOWS:
         return
-    descriptor = os.open(file, os.O_RDWR | os.O_CREAT, filesystem.FILE_MODE)
-    try:
-        os.posix_fallocate(descriptor, 0, size)
-    except OSError as error:
-        if error.errno not in (errno.EINVAL, errno.EOPNOTSUPP):  # such as on ZFS
-            raise
-    finally:
-        os.close(descriptor)
+    file = os.path.join(path, filesystem.ENGINE_LOCK)
+    mode, kind = ("r+b", unix.EXCLUSIVE) if until_unused else ("rb", unix.SHARED)
+    with suppress(FileNotFoundError, PermissionError), open(file, mode, buffering=0) as opened:
+
+        def can_lock() -> bool:
+            try:
+                return unix.lock_bytes_for_process(opened.fileno(), kind, 0)  # closing the file releases it
+            except OSError:
+                return True  # the file system has no such locks
+
+        wait_for_process(can_lock, path, lambda: lock_holder(file))

@@ -6,7 +6,6 @@ Invariants:
  2. A forked child closes its copy of the lock's descriptor, so it cannot keep a dead parent's lock alive.
 
 Source: flock(2).
-Not implemented: Windows.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.errors import (
     ClusterLockedError,
 )
-from streamlog.runtime import forks
+from streamlog.runtime import forks, platform
 from streamlog.runtime.clock import give_way
 from streamlog.storage.filesystem import (
     FILE_MODE,
@@ -65,18 +64,16 @@ class DirectoryLock:
 
 def acquire_lock(path: str, create: bool = True, shared: bool = False) -> int:
     """Acquire the lock, record this process as the owner, and return the locked descriptor."""
-    import fcntl
-
     forks.notice()
     file = os.path.join(path, LOCK_FILE)
     attempts_left = _LOCK_ATTEMPTS_MAX if create and not shared else 1  # a shared opener keeps trying
     while True:
         try:
-            descriptor = os.open(file, os.O_RDWR | (os.O_CREAT if create else 0), FILE_MODE)
+            descriptor = platform.open_descriptor(file, os.O_RDWR | (os.O_CREAT if create else 0), FILE_MODE)
         except PermissionError as error:
             raise failed(f"open {file}", path, error) from error
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            platform.flock(descriptor, platform.LOCK_EX | platform.LOCK_NB)
             if _same_file(descriptor, file):
                 if not shared and guest_pids(path):
                     raise BlockingIOError(errno.EAGAIN, "one of the guests is about to take over")
@@ -108,24 +105,20 @@ def guest_pids(path: str) -> list[int | None]:
 
 def unlock(descriptor: int) -> None:
     """Unlock, then close. Closing is not enough, as a starting subprocess briefly shares the descriptor."""
-    import fcntl
-
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        platform.flock(descriptor, platform.LOCK_UN)
     finally:
         os.close(descriptor)
 
 
 def free_lock(lock: ClusterDirectory | DirectoryLock) -> None:
     """Release a lock. Idempotent; if it is interrupted, calling it again finishes the work."""
-    import fcntl
-
     forks.notice()
     descriptor = lock._descriptor
     if descriptor < 0:
         return
     held_locks.pop(descriptor, None)
-    fcntl.flock(descriptor, fcntl.LOCK_UN)  # see `unlock`
+    platform.flock(descriptor, platform.LOCK_UN)  # see `unlock`
     if lock._descriptor == descriptor:
         # There is no call between the check and the close, so no signal or thread can intervene.
         lock._descriptor = -1
@@ -148,7 +141,7 @@ def locked_error(path: str, wants_to_share: bool = False) -> ClusterLockedError:
     holder = f"process {owner.pid or '(unknown)'}{owner.process and f' ({owner.process})'}"
     if is_here:
         holder = "this process"
-    elif owner.host not in ("", os.uname().nodename):
+    elif owner.host not in ("", platform.host_name()):
         holder += f" on {owner.host}"
     if wants_to_share:
         advice = "it was opened exclusively there; pass shared=True there too, or close it there"

@@ -18,13 +18,15 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from streamlog.runtime import platform
+
 if TYPE_CHECKING:
     AnyPath = str | os.PathLike[str]
 
 LOCK_FILE: Final = "LOCK"
 GUESTS: Final = "guests"
-PID_NAMESPACE: Final = "/proc/self/ns/pid"
-PROC_LOCKS: Final = "/proc/locks"
+PID_NAMESPACE: Final = platform.proc_file("self/ns/pid")
+PROC_LOCKS: Final = platform.proc_file("locks")
 LISTINGS_MAX: Final = 4
 
 
@@ -65,13 +67,13 @@ def parse_owner(text: str) -> Owner:
 def write_owner(descriptor: int, listener: str = "", incarnation: str = "", shared: bool = False) -> Owner:
     """Record this process in a lock file that it has locked."""
     process = os.path.basename(sys.argv[0]) if sys.argv and sys.argv[0] else "python"
-    owner = Owner(os.getpid(), os.uname().nodename, process, listener, incarnation, pid_namespace(), shared)
+    owner = Owner(os.getpid(), platform.host_name(), process, listener, incarnation, pid_namespace(), shared)
     text = "".join(
         f"{name} {getattr(owner, name)}\n" for name in Owner.__struct_fields__ if getattr(owner, name)
     )
     # Use a single write, padded with newlines to cover the old contents. Readers never see partial text, and
     # truncating would take longer than all the rest of this function (0.3 ms on ext4).
-    os.pwrite(descriptor, text.encode("utf-8", "replace").ljust(os.fstat(descriptor).st_size, b"\n"), 0)
+    platform.pwrite(descriptor, text.encode("utf-8", "replace").ljust(os.fstat(descriptor).st_size, b"\n"), 0)
     return owner
 
 
@@ -84,7 +86,7 @@ def pid_namespace() -> str:
 
 
 def read_text(file: str) -> str:
-    with open(file, "rb") as opened:
+    with open(file, "rb", opener=platform.open_descriptor) as opened:
         return opened.read().decode("utf-8", "replace")
 
 
@@ -133,18 +135,16 @@ def _is_lock_on(line: str, inode: int, pid: int | None) -> bool:
 
 
 def _is_locked(file: str) -> bool:
-    import fcntl
-
     try:
-        descriptor = os.open(file, os.O_RDONLY)
+        descriptor = platform.open_descriptor(file, os.O_RDONLY)
     except FileNotFoundError:
         return False
     except OSError:
         return True  # unknown, so assume that it is locked
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_SH | fcntl.LOCK_NB)
+        platform.flock(descriptor, platform.LOCK_SH | platform.LOCK_NB)
         # Unlock explicitly, since a child that is being forked would keep a copy of the descriptor.
-        fcntl.flock(descriptor, fcntl.LOCK_UN)
+        platform.flock(descriptor, platform.LOCK_UN)
         return False
     except OSError:
         return True
@@ -153,12 +153,6 @@ def _is_locked(file: str) -> bool:
 
 
 def _is_alive(owner: Owner) -> bool:
-    if owner.pid is None or owner.host not in ("", os.uname().nodename):
+    if owner.pid is None or owner.host not in ("", platform.host_name()):
         return owner.pid is not None
-    try:
-        os.kill(owner.pid, 0)
-    except ProcessLookupError:
-        return False
-    except OSError:
-        return True
-    return True
+    return platform.is_alive(owner.pid)

@@ -5,11 +5,12 @@ Source: the layouts of MDB_page, MDB_node and MDB_db in mdb.c of LMDB 0.9.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Iterator
 from struct import Struct
 from struct import error as struct_error
 from typing import Final, NamedTuple
+
+from streamlog.runtime import platform
 
 _PAGE: Final = Struct("NHHHH")
 """The page's number, padding, flags, and the bounds of its free space."""
@@ -33,7 +34,7 @@ class LargeValue(NamedTuple):
 
 def read_page(descriptor: int, page_bytes: int, number: int, kind: int) -> bytes:
     """Read a page. Raises OSError, or struct.error if it is not the expected page."""
-    page = os.pread(descriptor, page_bytes, number * page_bytes) if number < 2**40 else b""
+    page = platform.pread(descriptor, page_bytes, number * page_bytes) if number < 2**40 else b""
     stored_number, _, flags, _, _ = _PAGE.unpack_from(page)
     if stored_number != number or not flags & kind:
         raise struct_error(f"page {number} has the wrong header")

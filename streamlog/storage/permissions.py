@@ -11,16 +11,22 @@ import stat
 from collections.abc import Iterable
 from contextlib import suppress
 
-from streamlog.errors import ConfigError
+from streamlog.errors import ConfigError, UnsupportedOperationError
+from streamlog.runtime import platform
 from streamlog.storage.filesystem import DIRECTORY_MODE, FORMAT_FILE, LOST_AND_FOUND, translated
+
+if not platform.IS_WINDOWS:
+    from streamlog.runtime.platform import unix
 
 
 def id_of_group(group: str) -> int:
     """Return the id of a Unix group that is given by name or number. Raises ConfigError."""
-    import grp
-
+    if platform.IS_WINDOWS:
+        raise UnsupportedOperationError(
+            "unix_group is not supported on Windows; give the users access to the directory with icacls instead"
+        )
     try:
-        return int(group) if group.isdecimal() else grp.getgrnam(group).gr_gid
+        return int(group) if group.isdecimal() else unix.group_id(group)
     except KeyError:
         raise ConfigError(
             f"invalid unix_group={group!r}: this system has no such group", option="unix_group", value=group
@@ -52,14 +58,14 @@ def give_away(directory: str) -> None:
     Root's files are given to the owner. Otherwise one command run with sudo would lock that user's own processes
     out. Links are not followed.
     """
-    user_id, group_id = os.geteuid(), _group_of(directory)
+    user_id, group_id = platform.user_id(), _group_of(directory)
     if user_id != 0 and group_id is None:
         return
     with suppress(OSError):  # the directory may be read-only or gone, and a container may lack the capability
         wanted = _owning_entry(directory)
         is_given = user_id == 0 != wanted.st_uid
         owners = (0, wanted.st_uid) if is_given else (user_id,)
-        for _, folders, files, parent in os.fwalk(directory) if is_given or group_id is not None else ():
+        for _, folders, files, parent in unix.walk(directory) if is_given or group_id is not None else ():
             for name in (*folders, *files):
                 with suppress(FileNotFoundError):
                     found = os.stat(name, dir_fd=parent, follow_symlinks=False)
@@ -68,7 +74,7 @@ def give_away(directory: str) -> None:
                     if name not in folders and found.st_nlink != 1:
                         continue
                     if is_given and found.st_uid == 0:
-                        os.chown(name, wanted.st_uid, wanted.st_gid, dir_fd=parent, follow_symlinks=False)
+                        unix.chown(name, wanted.st_uid, wanted.st_gid, dir_fd=parent, follow_symlinks=False)
                     if group_id is not None and not stat.S_ISLNK(found.st_mode):
                         _open_to_group(name, found, group_id, parent)
 
@@ -83,6 +89,8 @@ def _owning_entry(directory: str) -> os.stat_result:
 
 
 def _group_of(directory: str) -> int | None:
+    if platform.IS_WINDOWS:
+        return None  # files inherit the permissions of their folder
     try:
         mode, found = os.stat(directory).st_mode, os.stat(os.path.join(directory, FORMAT_FILE))
     except OSError:
@@ -92,13 +100,13 @@ def _group_of(directory: str) -> int | None:
 
 def _open_to_group(name: str, found: os.stat_result, group_id: int, parent: int | None) -> None:
     if found.st_gid != group_id:
-        os.chown(name, -1, group_id, dir_fd=parent, follow_symlinks=False)
+        unix.chown(name, -1, group_id, dir_fd=parent, follow_symlinks=False)
     bits = stat.S_IRWXG | stat.S_ISGID if stat.S_ISDIR(found.st_mode) else stat.S_IRGRP | stat.S_IWGRP
     mode = stat.S_IMODE(found.st_mode) | bits
     if not mode & stat.S_IWOTH:
         mode &= ~stat.S_ISVTX  # it would keep a member from replacing the socket that another has left
     if mode != stat.S_IMODE(found.st_mode):
         try:
-            os.chmod(name, mode, dir_fd=parent, follow_symlinks=False)
+            unix.chmod(name, mode, dir_fd=parent, follow_symlinks=False)
         except (NotImplementedError, ValueError):  # before glibc 2.32
-            os.chmod(name, mode, dir_fd=parent)
+            unix.chmod(name, mode, dir_fd=parent)

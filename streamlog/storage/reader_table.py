@@ -11,13 +11,12 @@ Invariants:
  3. The mutex is held only to take a slot, and is never waited for without a time limit.
 
 Source: mdb.c of LMDB 0.9 (MDB_txninfo, MDB_reader, mdb_env_setup_locks, mdb_txn_renew0), lock format 1.
-Not implemented: systems other than 64-bit Linux, where readers use LMDB's locking.
+This is for 64-bit Linux. See `private_mutexes` for macOS. Elsewhere, readers use LMDB's locking.
 """
 
 from __future__ import annotations
 
 import errno
-import fcntl
 import mmap
 import os
 import sys
@@ -27,23 +26,23 @@ from struct import Struct
 from typing import Any, Final, NoReturn
 
 from streamlog.errors import ClosedError, ReadersFullError
-from streamlog.runtime import SystemRandom
+from streamlog.runtime import SystemRandom, platform
+from streamlog.runtime.platform import unix
 from streamlog.storage.filesystem import ENGINE_LOCK
-from streamlog.storage.lock_file import BYTE_LOCK
 from streamlog.storage.statistics import PIDS_MAX
 from streamlog.storage.stopped_processes import wait_for_process
 
 IDLE: Final = (1 << 64) - 1
 """The commit in a slot that no snapshot is using."""
 LINE_BYTES: Final = 64
-_HEADER: Final = Struct("=II").pack(0xBEEFC0DE, 0x10001)
+HEADER: Final = Struct("=II").pack(0xBEEFC0DE, 0x10001)
 _OWNER_DIED: Final = 1 << 30
 """A bit of a mutex's first word. The lower bits are the id of the thread that holds it."""
 
 
 @cache
 def is_supported() -> bool:
-    return sys.platform == "linux" and sys.maxsize > 1 << 32 and _mutex_bytes() in (40, 48)
+    return platform.IS_LINUX and sys.maxsize > 1 << 32 and mutex_bytes() in (40, 48)
 
 
 @cache
@@ -54,7 +53,7 @@ def _libc() -> Any:
 
 
 @cache
-def _mutex_bytes() -> int:
+def mutex_bytes() -> int:
     """Return the size of `pthread_mutex_t`, all of which its initialization clears, or 0 if that is unknown."""
     try:
         import ctypes
@@ -93,10 +92,10 @@ class ReaderTable:
                 initialize(self._share)
             self._share()
             self._map = mmap.mmap(self._file.fileno(), 0)
-            if self._map[: len(_HEADER)] != _HEADER:
+            if self._map[: len(HEADER)] != HEADER:
                 raise OSError(errno.EINVAL, f"{ENGINE_LOCK} has an unknown format")
             self._words, self._longs = memoryview(self._map).cast("I"), memoryview(self._map).cast("Q")
-            commit_at = len(_HEADER) + _mutex_bytes()
+            commit_at = len(HEADER) + mutex_bytes()
             self._commit, self._count = commit_at // 8, commit_at // 4 + 2
             self._first = -(-(commit_at + 12) // LINE_BYTES) + 1  # the writer's mutex has a line of its own
             self.id = self._lock_id()
@@ -113,7 +112,7 @@ class ReaderTable:
             for slot in self._slots():
                 if self.holder_of(slot) == self.id:
                     self._words[slot * 16 + 2] = 0
-            self._lock(fcntl.F_UNLCK, 0, 0)  # a forked child may share the open file
+            self._lock(unix.UNLOCKED, 0, 0)  # a forked child may share the open file
         self._words = self._map = _CLOSED
         self._file.close()
 
@@ -143,12 +142,12 @@ class ReaderTable:
         """Return a new slot. Raises ReadersFullError, or StreamlogTimeoutError if a process is stopped."""
         import ctypes
 
-        mutex = ctypes.byref(ctypes.c_char.from_buffer(self._words[:], len(_HEADER)))
+        mutex = ctypes.byref(ctypes.c_char.from_buffer(self._words[:], len(HEADER)))
         taken: list[int] = []
         wait_for_process(
             lambda: self._try_to_take(self._free_slot(), mutex, taken),
             self._path,
-            lambda: self._words[len(_HEADER) // 4] % _OWNER_DIED,
+            lambda: self._words[len(HEADER) // 4] % _OWNER_DIED,
         )
         return taken[0]
 
@@ -163,7 +162,10 @@ class ReaderTable:
         for slot in slots:
             if self._is_stale(slot):
                 return slot
-        raise ReadersFullError(
+        raise self._full()
+
+    def _full(self) -> ReadersFullError:
+        return ReadersFullError(
             f"all reader slots of {self._path} are in use; raise max_readers, or find the processes that hold "
             "them",
             path=self._path,
@@ -196,7 +198,7 @@ class ReaderTable:
     # -- locks on bytes of the file --------------------------------------------------------------------------
 
     def _share(self) -> None:
-        wait_for_process(lambda: self._lock(fcntl.F_RDLCK, 0), self._path, lambda: self._holder(0))
+        wait_for_process(lambda: self._lock(unix.SHARED, 0), self._path, lambda: self._holder(0))
 
     def _lock_id(self) -> int:
         used = {self.holder_of(slot) for slot in self._slots()}
@@ -204,20 +206,14 @@ class ReaderTable:
         start = SystemRandom().randrange(multiples)
         for index in range(multiples):
             candidate = self._pid + PIDS_MAX * (1 + (start + index) % multiples)
-            if candidate not in used and self._lock(fcntl.F_WRLCK, candidate):
+            if candidate not in used and self._lock(unix.EXCLUSIVE, candidate):
                 return candidate
         raise OSError(errno.EAGAIN, f"too many readers have the pid {self._pid}")
 
     def _lock(self, kind: int, start: int, length: int = 1) -> bool:
         """Try to set a lock that belongs to this open file, so that LMDB's closing of another does not end it."""
-        try:
-            fcntl.fcntl(self._file, fcntl.F_OFD_SETLK, BYTE_LOCK.pack(kind, os.SEEK_SET, start, length, 0))
-        except (BlockingIOError, PermissionError):
-            return False
-        return True
+        return unix.lock_bytes_for_file(self._file.fileno(), kind, start, length)
 
     def _holder(self, byte: int) -> int | None:
         """Return the pid of a process that locks a byte, 0 or less if it is unknown, or None if there is none."""
-        request = BYTE_LOCK.pack(fcntl.F_WRLCK, os.SEEK_SET, byte, 1, 0)
-        kind, _, _, _, pid = BYTE_LOCK.unpack(fcntl.fcntl(self._file, fcntl.F_OFD_GETLK, request))
-        return None if kind == fcntl.F_UNLCK else int(pid)
+        return unix.holder_of_bytes(self._file.fileno(), byte)

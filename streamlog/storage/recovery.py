@@ -17,7 +17,7 @@ Invariants:
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Final
@@ -26,7 +26,7 @@ import msgspec
 
 from streamlog.errors import ClusterLockedError, StorageError
 from streamlog.errors.wording import plural
-from streamlog.runtime import WARNING, Logger, SystemRandom
+from streamlog.runtime import WARNING, Logger, SystemRandom, platform
 from streamlog.storage import failed_syncs, filesystem, replacement
 from streamlog.storage import journal_format as layout
 from streamlog.storage.env import Environment
@@ -65,8 +65,6 @@ def enter(location: str, *, read_only: bool) -> Presence:
         CorruptStoreError: The directory needs recovery, and its journal is damaged.
         StorageError: The recovery failed. It is repeated by the next call.
     """
-    import fcntl
-
     with filesystem.translated(f"open {location}", location), ExitStack() as opened, ExitStack() as gate:
         presence = Presence(_open(opened, os.path.join(location, FORMAT_FILE), os.O_RDONLY))
         is_alone = _pass_gate(gate, location, presence.descriptor)
@@ -76,7 +74,7 @@ def enter(location: str, *, read_only: bool) -> Presence:
         elif read_only and (is_alone or (is_alone is None and not _was_open_since_boot(location))):
             replacement.check_finished(location)
             presence.replayed = _replay_in_memory(opened, inspect(location))
-        _flock(presence.descriptor, fcntl.LOCK_UN if presence.replayed else fcntl.LOCK_SH)
+        _flock(presence.descriptor, platform.LOCK_UN if presence.replayed else platform.LOCK_SH)
         opened.pop_all()
         return presence
 
@@ -97,20 +95,20 @@ def alone_in(location: str) -> Iterator[None]:
 
 def _pass_gate(stack: ExitStack, location: str, presence: int) -> bool | None:
     """Lock the gate until `stack` ends. Return whether no other process is present, or None if that is unknown."""
-    import fcntl
-
     gate = os.path.join(location, METADATA)
     if not os.path.isdir(gate):
         return False  # the directory is new or unusable
-    descriptor = _open(stack, gate, os.O_RDONLY)
-    stack.callback(_flock, descriptor, fcntl.LOCK_UN)  # a forked child may share the descriptor
+    descriptor = platform.open_folder_lock(gate, os.path.join(location, FORMAT_FILE))
+    stack.callback(os.close, descriptor)
+    lock = partial(_flock, descriptor, call=platform.lock_folder)
+    stack.callback(lock, platform.LOCK_UN)  # a forked child may share the descriptor
     wait_for_process(
-        lambda: _flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB) is not False,
+        lambda: lock(platform.LOCK_EX | platform.LOCK_NB) is not False,
         location,
         lambda: lock_holder(gate),
     )
-    _flock(presence, fcntl.LOCK_SH)  # wait for a failed or killed recovery to release its lock
-    return _flock(presence, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    _flock(presence, platform.LOCK_SH)  # wait for a failed or killed recovery to release its lock
+    return _flock(presence, platform.LOCK_EX | platform.LOCK_NB)
 
 
 def _was_open_since_boot(location: str) -> bool:
@@ -161,7 +159,7 @@ def sync_journal(location: str) -> None:
     path = os.path.join(location, JOURNAL_FILE)
     with filesystem.translated(f"sync {path}", path), ExitStack() as stack:
         try:
-            descriptor = _open(stack, path, os.O_RDONLY)
+            descriptor = _open(stack, path, platform.O_SYNCABLE)
         except (FileNotFoundError, NotADirectoryError):
             return
         failed_syncs.sync(descriptor, location)
@@ -271,7 +269,9 @@ def _mark_clean(location: str, descriptor: int, state: SteadyState) -> SteadySta
     for store in state.stores:
         folder = os.path.join(location, store.name)
         with ExitStack() as stack:
-            failed_syncs.sync(_open(stack, os.path.join(folder, DATA_FILE), os.O_RDONLY), location, folder)
+            failed_syncs.sync(
+                _open(stack, os.path.join(folder, DATA_FILE), platform.O_SYNCABLE), location, folder
+            )
     clean = SteadyState(state.number + 1, RING_START, 0, [])
     layout.write_all(descriptor, layout.NO_FRAME, 0)
     layout.write_all(descriptor, layout.framed(clean), layout.slot_of(clean.number))
@@ -281,17 +281,15 @@ def _mark_clean(location: str, descriptor: int, state: SteadyState) -> SteadySta
 
 
 def _open(stack: ExitStack, path: str, flags: int) -> int:
-    descriptor = os.open(path, flags, filesystem.FILE_MODE)
+    descriptor = platform.open_descriptor(path, flags, filesystem.FILE_MODE)
     stack.callback(os.close, descriptor)
     return descriptor
 
 
-def _flock(descriptor: int, operation: int) -> bool | None:
+def _flock(descriptor: int, operation: int, call: Callable[[int, int], None] = platform.flock) -> bool | None:
     """Return whether a lock was granted, or None if the file system does not support it."""
-    import fcntl
-
     try:
-        fcntl.flock(descriptor, operation)
+        call(descriptor, operation)
     except BlockingIOError:
         return False
     except OSError as error:

@@ -22,7 +22,9 @@ RETRIES_AT_ONCE: Final = 8
 WAIT_MS_MAX: Final = 1_000
 
 
-def open_registered(path: str, open_engine: Callable[[bool], Any]) -> RegisteredStore:
+def open_registered(
+    path: str, open_engine: Callable[[bool], Any], table_type: type[ReaderTable]
+) -> RegisteredStore:
     """Open a store. `open_engine` is called with whether LMDB shall use its own locking."""
 
     def initialize(keep: Callable[[], object]) -> None:
@@ -30,7 +32,7 @@ def open_registered(path: str, open_engine: Callable[[bool], Any]) -> Registered
             keep()
 
     with translated(f"open {os.path.join(path, ENGINE_LOCK)}", path):
-        table = ReaderTable(path, initialize)
+        table = table_type(path, initialize)
     try:
         return RegisteredStore(open_engine(False), table)
     except BaseException:

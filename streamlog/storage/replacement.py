@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from typing import Final
 
 from streamlog.errors import StorageError
+from streamlog.runtime import platform
 from streamlog.storage import failed_syncs
 from streamlog.storage.filesystem import (
     DATA_FILE,
@@ -101,7 +102,7 @@ def _move_store(new: str, folder: str) -> None:
     remove_files(folder, ENGINE_LOCK, failed_syncs.SYNC_FAILED)
     for name in (DATA_FILE, TIMELINES_FILE):
         if os.path.exists(os.path.join(new, name)):
-            os.rename(os.path.join(new, name), os.path.join(folder, name))
+            platform.replace(os.path.join(new, name), os.path.join(folder, name))
     sync_directory(folder)
 
 

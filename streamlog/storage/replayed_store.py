@@ -16,8 +16,15 @@ from struct import error as struct_error
 from typing import Final, NamedTuple
 
 from streamlog.errors import ClosedError, StorageError
+from streamlog.runtime import platform
 from streamlog.storage import filesystem, pages
-from streamlog.storage.journal_format import META, PAGE_HEADER_BYTES, page_bytes_of, transaction_id_of
+from streamlog.storage.journal_format import (
+    META,
+    PAGE_HEADER_BYTES,
+    page_bytes_of,
+    transaction_id_of,
+    used_bytes,
+)
 
 _ABOVE_ALL_KEYS: Final = b"\xff" * 512
 _BRANCHES_MAX: Final = 256
@@ -46,8 +53,9 @@ class ReplayedStore:
         self._tree = META.unpack(meta)[pages.MAIN_TREE]
         self._branches: dict[int, tuple[list[bytes], list[int]]] = {}
         self._latest = _NO_LEAF
-        self._file = open(file, "rb", buffering=0)  # noqa: SIM115 (`release` closes it)
+        self._file = open(file, "rb", 0, opener=platform.open_descriptor)  # noqa: SIM115 (see `release`)
         self._status = os.fstat(self._file.fileno())
+        self._file_bytes = used_bytes(self._file.fileno())
         self._meta_pages = self._read_meta_pages()
 
     def release(self) -> None:
@@ -89,7 +97,7 @@ class ReplayedStore:
     close = abort
 
     def info(self) -> dict[str, int]:
-        size = self._status.st_size
+        size = self._file_bytes
         return {"last_txnid": self._id, "last_pgno": size // self._page_bytes - 1, "map_size": size}
 
     def stat(self) -> dict[str, int]:
@@ -170,7 +178,7 @@ class ReplayedStore:
 
     def _read(self, size: int, position: int) -> bytes:
         try:
-            return os.pread(self._descriptor(), size, position)
+            return platform.pread(self._descriptor(), size, position)
         except OSError as error:
             raise self._unreadable(error) from error
 

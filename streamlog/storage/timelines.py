@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from streamlog.errors import CorruptStoreError
-from streamlog.runtime import SystemRandom
+from streamlog.runtime import SystemRandom, platform
 from streamlog.storage import log
 from streamlog.storage.filesystem import (
     FILE_MODE,
@@ -69,7 +69,7 @@ def write_timelines(location: str, timelines: list[Timeline]) -> None:
     path = os.path.join(location, METADATA, TIMELINES_FILE)
     with (
         translated(f"write {path}", path),
-        open(os.open(path, os.O_WRONLY | os.O_CREAT, FILE_MODE), "wb") as file,
+        open(platform.open_descriptor(path, os.O_WRONLY | os.O_CREAT, FILE_MODE), "wb") as file,
     ):
         file.write(msgspec.json.encode(timelines))
         file.flush()

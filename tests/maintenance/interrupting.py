@@ -6,6 +6,8 @@ from itertools import count
 
 import pytest
 
+from streamlog.runtime import platform
+
 
 class Killed(BaseException):
     pass
@@ -36,6 +38,7 @@ def is_killed(operation, path, limit):
     with pytest.MonkeyPatch.context() as patch:
         for name in ("rename", "unlink", "rmdir", "mkdir"):
             patch.setattr(os, name, stopping(getattr(os, name)))
+        patch.setattr(platform, "replace", stopping(platform.replace))
         try:
             operation(path)
         except Killed:

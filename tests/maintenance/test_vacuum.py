@@ -189,7 +189,7 @@ def test_state_store_survives_a_failure_to_open_it(tmp_path, monkeypatch):
             store.write([(b"key", b"value")])
         with monkeypatch.context() as patch, pytest.raises(StorageError):
             patch.setattr(filesystem, "boot_id", lambda: "")  # nothing reaches the marker
-            patch.setattr("streamlog.client.state_store.sync_file", full)
+            patch.setattr("streamlog.client.state_store.write_atomically", full)
             cluster.state_store("own")
         with cluster.state_store("own") as store:
             assert store.get(b"key") == b"value"

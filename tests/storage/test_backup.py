@@ -16,7 +16,7 @@ from streamlog.errors import (
     StoreFullError,
     StreamlogTimeoutError,
 )
-from streamlog.storage import backup, env_files
+from streamlog.storage import backup, map_size
 from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot
@@ -74,7 +74,7 @@ def test_failed_snapshot_rewrite_leaves_nothing(
     transaction = environment.write()
     transaction.put(b"k", b"v" * (1 << 20))
     transaction.commit()
-    monkeypatch.setattr(env_files, "MAP_BYTES", (1 << 16,))
+    monkeypatch.setattr(map_size, "MAP_BYTES", (1 << 16,))
     with environment.snapshot() as snapshot, pytest.raises(StoreFullError, match="copy"):
         environment.backup(tmp_path / "copy", snapshot)
     assert not (tmp_path / "copy").exists()

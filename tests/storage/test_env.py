@@ -35,7 +35,8 @@ from streamlog.errors import (
 )
 from streamlog.storage import filesystem
 from streamlog.storage.env import Environment
-from streamlog.storage.env_files import MAP_BYTES, verify_file
+from streamlog.storage.env_files import verify_file
+from streamlog.storage.map_size import MAP_BYTES
 from streamlog.storage.statistics import PIDS_MAX
 from tests.storage.builders import environment_in
 

@@ -142,10 +142,10 @@ def test_opener_takes_over_from_a_recovery_that_is_failing(torn, monkeypatch):
     with open(copy / "FORMAT") as failing:
         fcntl.flock(failing, fcntl.LOCK_EX)
 
-        def release_when_awaited(descriptor, operation):
+        def release_when_awaited(descriptor, operation, **options):
             if operation == fcntl.LOCK_SH:
                 fcntl.flock(failing, fcntl.LOCK_UN)
-            return flock(descriptor, operation)
+            return flock(descriptor, operation, **options)
 
         monkeypatch.setattr(recovery, "_flock", release_when_awaited)
         assert values_in(copy) == values

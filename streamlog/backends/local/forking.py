@@ -14,7 +14,6 @@ A parent that may be unable to serve its child first gives up the brokers; see `
 
 from __future__ import annotations
 
-import os
 import weakref
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -23,7 +22,7 @@ from streamlog.client.cluster.registry import OpenCluster, registry
 from streamlog.client.cluster.worker_exit import worker_exit
 from streamlog.cluster.sharing import sockets  # noqa: F401 (so that its fork hook runs after the pause)
 from streamlog.errors import ClosedError
-from streamlog.runtime import ThreadedRuntime, TurnLock, forks, greenlets, new_process_lock, prefork
+from streamlog.runtime import ThreadedRuntime, TurnLock, forks, greenlets, new_process_lock, platform, prefork
 from streamlog.runtime.clock import SystemClock, give_way
 from streamlog.runtime.imports import forget_unfinished_imports
 from streamlog.storage.env import Environment, environments_in
@@ -208,6 +207,6 @@ class InheritedProducer:
             replace_backend(producer, backend)
 
 
-os.register_at_fork(before=_before, after_in_parent=_in_parent)
+platform.register_at_fork(before=_before, after_in_parent=_in_parent)
 forks.if_unannounced(_check_idle)
 forks.in_child(_in_child)

@@ -18,7 +18,7 @@ import streamlog
 from streamlog.cli.failures import CommandError, Terminated
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
-from streamlog.runtime import Runtime, ThreadedRuntime
+from streamlog.runtime import Runtime, ThreadedRuntime, platform
 from streamlog.streams import Streams
 
 RESTART_DELAY_MS: Final = 1_000
@@ -41,9 +41,9 @@ class WorkerProcess:
 
     def _start(self) -> subprocess.Popen[bytes]:
         self.starts += 1
-        # Use a new session so that only the parent receives Ctrl-C. The parent then stops the workers.
+        # Use a new process group so that only the parent receives Ctrl-C. The parent then stops the workers.
         process = subprocess.Popen(
-            self._command, stdin=subprocess.PIPE, env=self._environment, start_new_session=True
+            self._command, stdin=subprocess.PIPE, env=self._environment, **platform.OWN_PROCESS_GROUP
         )
         if self._stopping and process.stdin is not None:
             process.stdin.close()  # `stop` was called meanwhile and closed only the previous process's stdin

@@ -41,6 +41,7 @@ from streamlog.cli.failures import DAMAGED, OK, CommandError
 from streamlog.cli.opening import require_new
 from streamlog.cli.terminal import Terminal, size
 from streamlog.errors.wording import plural
+from streamlog.runtime import platform
 from streamlog.runtime.clock import SystemClock
 
 DESCRIPTION: Final = """\
@@ -170,7 +171,7 @@ def run_child(task: Task, narrate: Callable[[str], None], kill_at: int | None) -
         [sys.executable, "-m", "streamlog.cli.demo.child_process", msgspec.json.encode(task).decode()],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
-        start_new_session=True,  # only the parent receives Ctrl-C
+        **platform.OWN_PROCESS_GROUP,  # only the parent receives Ctrl-C
         env={**os.environ, "PYTHONPATH": path},
     ) as process:
         try:

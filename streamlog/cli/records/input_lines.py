@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import BinaryIO, Final
 
 from streamlog.cli.failures import CommandError
@@ -17,6 +18,7 @@ from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.errors import DamagedFileError, UnsupportedOperationError
 from streamlog.files import Report, content_of
 from streamlog.record import Record
+from streamlog.runtime import platform
 
 LINE_END: Final = "streamlog.line-end"
 """The header that marks a value without a trailing newline. Its value is the line ending, which is empty."""
@@ -75,10 +77,8 @@ class LineSource:
 
     def is_idle(self) -> bool:
         """Return whether the input is a pipe or terminal that delivers nothing for a short while."""
-        import select
-
         try:
-            return self._file is not None and not select.select([self._file], [], [], SLICE_SECONDS)[0]
+            return self._file is not None and not platform.is_readable(self._file.fileno(), SLICE_SECONDS)
         except (OSError, ValueError):
             return False
 
@@ -109,13 +109,10 @@ def _reader(file: BinaryIO) -> Callable[[], bytes | None]:
         descriptor = file.fileno()
     except (OSError, ValueError):
         return lambda: file.read(_CHUNK_BYTES)
-    import select
-
-    def read() -> bytes | None:
-        ready, _, _ = select.select([descriptor], [], [], SLICE_SECONDS)
-        return os.read(descriptor, _CHUNK_BYTES) if ready else None
-
-    return read
+    # A Windows console delivers UTF-8 only through its file object.
+    is_console = platform.IS_WINDOWS and file.isatty()
+    read = getattr(file, "read1", file.read) if is_console else partial(os.read, descriptor)
+    return lambda: read(_CHUNK_BYTES) if platform.is_readable(descriptor, SLICE_SECONDS) else None
 
 
 class LineTooLong(Exception):

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Protocol
 from streamlog.client.cluster.registry import registry
 from streamlog.errors import StreamlogError
 from streamlog.errors.wording import plural
-from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, forks, holds_lock
+from streamlog.runtime import ERROR, Logger, ThreadedRuntime, call_all, forks, holds_lock, platform
 from streamlog.runtime.prefork import is_called_by
 
 if TYPE_CHECKING:
@@ -151,5 +151,5 @@ def _unfinished() -> list[ProducerBackend]:
 
 
 worker_exit: Final = WorkerExit()
-os.register_at_fork(before=worker_exit.before_fork)
+platform.register_at_fork(before=worker_exit.before_fork)
 forks.in_child(worker_exit.queues.clear)

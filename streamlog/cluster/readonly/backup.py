@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from streamlog.cluster.readonly.owned_stores import with_owned_stores
 from streamlog.cluster.readonly.stores import audit_snapshots
 from streamlog.errors import ClosedError, CorruptStoreError, StorageError
+from streamlog.runtime import platform
 from streamlog.storage.backup import consistent_snapshots
 from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
@@ -77,6 +78,8 @@ def backup_environments(
             copy.close()
         (partial / "LOCK").unlink(missing_ok=True)
         sync_directory(partial)
+        if platform.IS_WINDOWS and path.exists():
+            path.rmdir()  # a rename cannot replace even an empty directory there
         partial.rename(path)
         sync_directory(path.parent)
     except BaseException as error:
@@ -97,11 +100,13 @@ def _sweep(path: Path) -> None:
         try:
             if read_format(left) is None:
                 continue
-            found = ClusterDirectory.open(left, allow_network_fs=True)
+            abandoned = ClusterDirectory.open(left, allow_network_fs=True)
         except StorageError:
             continue
         rmtree(left, ignore_errors=True)
-        found.close()
+        abandoned.close()
+        if platform.IS_WINDOWS:
+            rmtree(left, ignore_errors=True)  # its open files may have kept their names until now
 
 
 def _brokers_with_data(directory: ClusterDirectory) -> set[int]:

@@ -1,13 +1,12 @@
-"""The transport between processes: the Unix socket `OWNER` in the cluster directory.
+"""The transport between processes: the local socket `OWNER` in the cluster directory.
 
 Invariants:
 
  1. The socket is created while the directory's lock is held, so an existing one is stale and is replaced.
  2. Other users cannot connect: the mode is 0600, or 0660 for a group, before the socket starts listening.
+    On Windows, a peer must first send the secret that is in the file.
  3. A frame is never torn. If an exception, such as Ctrl-C, interrupts a transfer, the connection is broken.
  4. A forked child closes its copies of all descriptors. Otherwise no process would notice the parent's death.
-
-Source: unix(7).
 """
 
 from __future__ import annotations
@@ -15,27 +14,27 @@ from __future__ import annotations
 import _socket  # gevent does not patch it, and no call on a socket blocks
 import errno
 import os
-import select
 import weakref
 from collections import deque
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Callable
+from contextlib import suppress
 from itertools import islice
 from typing import Any, Final
 
 from streamlog.cluster.sharing.frames import FRAME_BYTES_MAX, split
-from streamlog.runtime import Runtime, forks, greenlets, new_process_lock, prefork
+from streamlog.runtime import Runtime, forks, greenlets, new_process_lock, platform, prefork
+from streamlog.runtime.platform import sockets as system
+from streamlog.runtime.platform.sockets import POLLIN, POLLOUT, SEND_FLAGS
 from streamlog.storage.directory import OWNER_SOCKET
 from streamlog.storage.filesystem import FILE_MODE, failed
 from streamlog.storage.permissions import give_away, is_for_group
 
-ADDRESS_BYTES_MAX: Final = 100
-"""The longest socket path that is used directly. The limit is 108 bytes on Linux and 104 on macOS."""
-PROC_DESCRIPTORS: Final = "/proc/self/fd"
 RECEIVE_BYTES: Final = 256 * 1024
 SEND_BUFFER_BYTES: Final = 4 * 1024 * 1024
 FRAMES_PER_SEND_MAX: Final = 64
 BACKLOG: Final = 512
+STRANGERS_MAX: Final = 64
+"""The limit on connections that have not sent the secret. The oldest one is closed for a new one."""
 _NO_HOST: Final = frozenset({errno.ENOENT, errno.ENOTDIR, errno.ENOTSOCK, errno.ECONNREFUSED, errno.EAGAIN})
 
 _open: weakref.WeakSet[SocketConnection | SocketListener | SocketPoller] = weakref.WeakSet()
@@ -46,7 +45,7 @@ _creating: Final = new_process_lock()
 
 
 class SocketTransport:
-    """The `Transport` over Unix sockets."""
+    """The `Transport` over local sockets."""
 
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
@@ -61,10 +60,9 @@ class SocketTransport:
         if not os.path.exists(os.path.join(location, OWNER_SOCKET)):
             return None
         with _creating:
-            connection = SocketConnection(_socket.socket(_socket.AF_UNIX), self._runtime)
+            connection = SocketConnection(system.local_socket(), self._runtime)
         try:
-            with _address(location) as address:
-                connection.socket.connect(address)
+            system.connect(connection.socket, os.path.join(location, OWNER_SOCKET))
         except BaseException as error:
             connection.close()
             if not isinstance(error, OSError):
@@ -87,15 +85,12 @@ class SocketListener:
         self._runtime = runtime
         self._path = os.path.join(location, OWNER_SOCKET)
         self.poller: SocketPoller | None = None
+        self._strangers: list[SocketConnection] = []
         with _creating:
-            self.socket = _socket.socket(_socket.AF_UNIX)
+            self.socket = system.local_socket()
             _open.add(self)
         try:
-            with suppress(FileNotFoundError):
-                os.unlink(self._path)
-            with _address(location) as address:
-                self.socket.bind(address)
-            os.chmod(self._path, FILE_MODE)
+            self._binding = system.Binding(self.socket, self._path, FILE_MODE)
             give_away(location)
             self._file = os.stat(self._path)
             self.socket.listen(BACKLOG)
@@ -105,12 +100,21 @@ class SocketListener:
             raise
 
     def accept(self) -> SocketConnection | None:
+        if system.SOCKETS_MAX and self.poller is not None and self.poller.count() >= system.SOCKETS_MAX:
+            raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
         with _creating:
             try:
                 descriptor, _ = self.socket._accept()  # type: ignore[attr-defined]
-                return SocketConnection(_socket.socket(fileno=descriptor), self._runtime)
+                connection = SocketConnection(_socket.socket(fileno=descriptor), self._runtime)
             except (BlockingIOError, ConnectionError):
                 return None
+        if self._binding.secret:
+            connection.secret = self._binding.secret
+            self._strangers = [other for other in self._strangers if other.secret and not other.is_broken]
+            self._strangers.append(connection)
+            if len(self._strangers) > STRANGERS_MAX:
+                self._strangers[0].abort()
+        return connection
 
     def is_deleted(self) -> bool:
         try:
@@ -123,6 +127,7 @@ class SocketListener:
             with suppress(OSError):
                 if not self.is_deleted():  # otherwise it may be a newer owner's
                     os.unlink(self._path)
+            self._binding.release()
             with suppress(OSError):
                 self.socket.shutdown(_socket.SHUT_RDWR)  # refuses a peer that has already looked the path up
             with suppress(OSError):
@@ -150,7 +155,9 @@ class SocketConnection:
         self._partial = bytearray()
         self._lock = runtime.turn_lock()
         self._is_sending = self._is_lent = False
-        self._flags: int = getattr(_socket, "MSG_NOSIGNAL", 0)  # a program may have restored SIGPIPE
+        self._send_buffers = system.buffer_sender(connected)
+        self.secret = b""
+        """The bytes that the peer must send before its first frame, until it has done so."""
         _open.add(self)
         connected.setblocking(False)
         with suppress(OSError):
@@ -184,9 +191,9 @@ class SocketConnection:
         while unsent and not self.is_broken:
             try:
                 if len(unsent) == 1:
-                    sent = self.socket.send(unsent[0], self._flags)
+                    sent = self.socket.send(unsent[0], SEND_FLAGS)
                 else:
-                    sent = self.socket.sendmsg(list(islice(unsent, FRAMES_PER_SEND_MAX)), (), self._flags)
+                    sent = self._send_buffers(list(islice(unsent, FRAMES_PER_SEND_MAX)), (), SEND_FLAGS)
             except BlockingIOError:
                 return
             while sent:
@@ -205,9 +212,7 @@ class SocketConnection:
         """Tell the poller what to wait for. Called with the lock held."""
         if self.poller is not None:
             is_muted = self._is_lent or (self.is_blocked and self.pauses_when_blocked)
-            self.poller.modify(
-                self, (0 if is_muted else select.POLLIN) | (self.is_blocked and select.POLLOUT)
-            )
+            self.poller.modify(self, (0 if is_muted else POLLIN) | (self.is_blocked and POLLOUT))
 
     def receive(self, decode: Callable[[Any], Any]) -> list[Any]:
         poller = self.poller
@@ -222,6 +227,8 @@ class SocketConnection:
         if not count:
             raise EOFError
         received, partial = poller.buffer[:count], self._partial
+        if self.secret:
+            return self._check_secret(received, decode)
         if not partial:
             frames, used = split(received, decode, self.frame_bytes_max)
             if used < count:
@@ -231,6 +238,19 @@ class SocketConnection:
         with memoryview(partial) as view:
             frames, used = split(view, decode, self.frame_bytes_max)
         del partial[:used]
+        return frames
+
+    def _check_secret(self, received: memoryview, decode: Callable[[Any], Any]) -> list[Any]:
+        from hmac import compare_digest
+
+        self._partial += received
+        if len(self._partial) < len(self.secret):
+            return []
+        if not compare_digest(self._partial[: len(self.secret)], self.secret):
+            raise EOFError
+        rest, self.secret = bytes(self._partial[len(self.secret) :]), b""
+        frames, used = split(memoryview(rest), decode, self.frame_bytes_max)
+        self._partial = bytearray(rest[used:])
         return frames
 
     def lend(self, is_lent: bool) -> bool:
@@ -247,7 +267,7 @@ class SocketConnection:
         if descriptor < 0 or poller is None:
             return False
         poll = poller.new_poll()  # a new one, because a signal handler may call this method again
-        poll.register(descriptor, select.POLLIN)
+        poll.register(descriptor, POLLIN)
         return bool(poll.poll(timeout_ms))
 
     def abort(self) -> None:
@@ -274,20 +294,26 @@ class SocketPoller:
     def __init__(self) -> None:
         self.buffer = memoryview(bytearray(RECEIVE_BYTES))
         """Scratch space for the one thread that is receiving."""
-        self.new_poll, new_epoll = greenlets.from_select("poll"), greenlets.from_select("epoll")
+        self.new_poll, new_epoll = (
+            system.Poll or greenlets.from_select("poll"),
+            greenlets.from_select("epoll"),
+        )
         self.has_epoll = new_epoll is not None
         """Only epoll lets one thread change what another waits for, which `lend` needs."""
         self._poll: Any = (new_epoll or self.new_poll)()
         self._unit_ms = 1000 if self.has_epoll else 1  # the unit of a timeout
         self._sources: dict[int, Any] = {}
-        self._bell: _Bell | None = _Bell()
-        self._poll.register(self._bell.heard, select.POLLIN)
+        self._bell: system.Bell | None = system.Bell()
+        self._poll.register(self._bell.heard, POLLIN)
         _open.add(self)
+
+    def count(self) -> int:
+        return len(self._sources)
 
     def add(self, source: SocketConnection | SocketListener) -> None:
         source.poller = self
         self._sources[source.socket.fileno()] = source
-        self._poll.register(source.socket.fileno(), select.POLLIN)
+        self._poll.register(source.socket.fileno(), POLLIN)
 
     def remove(self, source: SocketConnection | SocketListener) -> None:
         source.poller = None
@@ -332,55 +358,6 @@ class SocketPoller:
         self.close()
 
 
-class _Bell:
-    """A pipe that wakes a poller. It closes with its last reference, so no thread rings a reused descriptor."""
-
-    heard = _rung = -1
-
-    def __init__(self) -> None:
-        self.heard, self._rung = os.pipe()
-        os.set_blocking(self.heard, False)
-        os.set_blocking(self._rung, False)
-
-    def __del__(self, close: Callable[[int], None] = os.close) -> None:
-        if self.heard >= 0:
-            close(self.heard)
-            close(self._rung)
-
-    def ring(self) -> None:
-        try:
-            os.write(self._rung, b"x")
-        except BlockingIOError:
-            pass  # the pipe is full, so the poller will wake up
-
-    def clear(self) -> None:
-        try:
-            os.read(self.heard, 4096)
-        except BlockingIOError:
-            pass
-
-
-@contextmanager
-def _address(location: str) -> Iterator[str]:
-    """Yield the socket's path, or a shorter equivalent if it is too long for a socket address."""
-    path = os.path.join(location, OWNER_SOCKET)
-    if len(os.fsencode(path)) <= ADDRESS_BYTES_MAX:
-        yield path
-    elif os.path.isdir(PROC_DESCRIPTORS):
-        descriptor = os.open(location, os.O_RDONLY)
-        try:
-            yield f"{PROC_DESCRIPTORS}/{descriptor}/{OWNER_SOCKET}"
-        finally:
-            os.close(descriptor)
-    else:
-        from tempfile import TemporaryDirectory
-
-        with TemporaryDirectory(dir="/tmp") as folder:  # the default one may have a long path itself
-            link = os.path.join(folder, "d")
-            os.symlink(os.path.abspath(location), link)
-            yield os.path.join(link, OWNER_SOCKET)
-
-
 def _close_inherited(inherited: _socket.socket) -> None:
     """Let go of the parent's socket. Under gevent, the descriptor stays valid; see `_watched_by_gevent`."""
     if greenlets.are_threads() and inherited.fileno() >= 0:
@@ -395,5 +372,5 @@ def _close_in_child() -> None:
     _open.clear()
 
 
-os.register_at_fork(before=lambda: _creating.acquire(), after_in_parent=lambda: _creating.release())
+platform.register_at_fork(before=lambda: _creating.acquire(), after_in_parent=lambda: _creating.release())
 forks.in_child(_close_in_child)

@@ -23,6 +23,7 @@ from streamlog.connectors.files.file_reports import Reports, warn_of_content
 from streamlog.errors import StreamlogError
 from streamlog.files.binary_files import reject_known_formats
 from streamlog.record import Record
+from streamlog.runtime import platform
 
 LEADING_HOLE: Final = bytes(4)
 HOLE: Final = bytes(512)
@@ -170,7 +171,9 @@ class FileReader:
         known = (self._before + self._buffer[-MARK_BYTES:])[-MARK_BYTES:]
         try:
             self._modified_ns = os.fstat(file.fileno()).st_mtime_ns
-            current = os.pread(file.fileno(), len(known), self.position + len(self._buffer) - len(known))
+            current = platform.pread(
+                file.fileno(), len(known), self.position + len(self._buffer) - len(known)
+            )
         except io.UnsupportedOperation:  # compressed or converted content cannot be read at an offset
             current = known
         if current != known:

@@ -15,7 +15,6 @@ interrupted write cannot be separated from such changes, `OutputChangedError` is
 
 from __future__ import annotations
 
-import fcntl
 import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -25,6 +24,7 @@ from typing import BinaryIO, Final
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.runtime import platform
 
 POSITION: Final = ".position"
 PENDING: Final = f"{POSITION}.pending"
@@ -63,7 +63,7 @@ class OutputFile:
         """Open or create the file, and exclude other sinks that write to it."""
         with open(self.path, "a+b") as file:
             with suppress(OSError):  # not every file system has locks
-                fcntl.flock(file, fcntl.LOCK_EX)
+                platform.flock(file, platform.LOCK_EX)
             yield file
 
     def recover(self, file: BinaryIO) -> int:
@@ -150,7 +150,7 @@ class OutputFile:
         draft = f"{self.path}{POSITION}.new"
         commit = Commit(size, positions, _digest(file, size) if is_verified else None)
         _write_durably(draft, msgspec.json.encode(commit))
-        os.replace(draft, self.path + POSITION)
+        platform.replace(draft, self.path + POSITION)
 
     def _delete(self, suffix: str) -> None:
         with suppress(FileNotFoundError):
@@ -181,7 +181,7 @@ def _size(file: BinaryIO) -> int:
 
 
 def _read(file: BinaryIO, offset: int, size: int) -> bytes:
-    return os.pread(file.fileno(), size, offset)
+    return platform.pread(file.fileno(), size, offset)
 
 
 def _digest(file: BinaryIO, size: int) -> str:

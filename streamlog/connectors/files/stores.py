@@ -24,6 +24,7 @@ from streamlog.connectors.running.extras import library
 from streamlog.errors import ConnectorError
 from streamlog.errors.redacting import without_passwords
 from streamlog.files import FilePath, local_path
+from streamlog.runtime import platform
 
 S3: Final = "s3://"
 PLACES: Final = "a local path, s3://BUCKET/NAME"
@@ -85,12 +86,8 @@ class Folder:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
-        os.replace(draft, path)
-        directory = os.open(folder, os.O_RDONLY)
-        try:
-            os.fsync(directory)  # otherwise a position could survive a power loss without its records
-        finally:
-            os.close(directory)
+        platform.replace(draft, path)
+        platform.sync_directory(folder)  # otherwise a position could survive a power loss without its records
 
     def get(self, name: str) -> bytes | None:
         try:
@@ -114,7 +111,7 @@ class Folder:
 
     def walk(self) -> list[str]:
         return [
-            os.path.relpath(os.path.join(folder, name), self._path)
+            os.path.relpath(os.path.join(folder, name), self._path).replace(os.sep, "/")
             for folder, _, names in os.walk(self._path)
             for name in names
             if not name.endswith(DRAFT)

@@ -24,6 +24,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import ConfigError
+from streamlog.runtime import platform
 from streamlog.wire.security.scram import HASHES, ITERATIONS, Salted, read_salted, salted
 
 if TYPE_CHECKING:
@@ -121,7 +122,7 @@ def read_users(path: str) -> dict[str, str]:
     try:
         with open(path, encoding="utf-8") as file:
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
-            if os.name == "posix" and mode & 0o077:
+            if not platform.IS_WINDOWS and mode & 0o077:
                 raise ConfigError(
                     f"{path} contains passwords but is accessible to other users (mode {mode:o}); run chmod 600 {path}",
                     option="users",

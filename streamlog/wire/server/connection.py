@@ -34,6 +34,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import IllegalSaslStateError, StreamlogError, UnsupportedVersionError
 from streamlog.runtime import DEBUG, ERROR, Logger
+from streamlog.runtime.platform.sockets import buffer_sender
 from streamlog.wire.handlers.exchange import Exchange
 from streamlog.wire.handlers.requests import PRODUCE
 from streamlog.wire.protocol.frames import FrameReader
@@ -77,7 +78,7 @@ class Connection:
         """The partitions that this connection's fetches watch (see `fetching`)."""
         self.blocks_later_requests = False
         """Whether the last Produce has not reached its broker yet, in which case later requests must wait."""
-        self._socket = sock
+        self._socket, self._send_buffers = sock, buffer_sender(sock)
         self.authentication = self.listener.security.authentication()
         """The SASL state, or None if the listener does not require SASL."""
         self._reader = FrameReader(self.listener.options.frame_bytes_max)
@@ -291,7 +292,7 @@ class Connection:
                 if len(sending) == 1:
                     sent = self._socket.send(sending[0])
                 else:
-                    sent = self._socket.sendmsg([sending[i] for i in range(min(len(sending), BUFFERS_MAX))])
+                    sent = self._send_buffers([sending[i] for i in range(min(len(sending), BUFFERS_MAX))])
             except (BlockingIOError, InterruptedError):
                 break
             except OSError as error:

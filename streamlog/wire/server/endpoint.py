@@ -12,6 +12,7 @@ from selectors import EVENT_READ
 from typing import TYPE_CHECKING, Final
 
 from streamlog.runtime import WARNING, Logger, forks
+from streamlog.runtime.platform.sockets import allow_rebinding
 from streamlog.wire.server.connection import MAPPED, Connection
 
 if TYPE_CHECKING:
@@ -39,7 +40,7 @@ class Endpoint:
         self._socket = socket.socket(family, socket.SOCK_STREAM)
         forks.keep_from_children(self._socket)
         try:
-            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            allow_rebinding(self._socket)
             self._socket.bind((host, port))
             self._socket.listen(BACKLOG)
             self._socket.setblocking(False)

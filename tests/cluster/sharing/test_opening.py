@@ -27,6 +27,7 @@ from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import frames, guest, sockets
 from streamlog.errors import ClusterLockedError, ConfigError, CorruptStoreError, UnsupportedVersionError
 from streamlog.runtime import ThreadedRuntime
+from streamlog.runtime.platform import posix_sockets
 from streamlog.storage.guests import Presence
 from streamlog.version import VERSION
 from tests.waiting import until
@@ -188,7 +189,7 @@ def test_programs_share_by_default_under_a_command(directory):
 @pytest.mark.parametrize("has_proc", [True, False])
 def test_path_may_be_too_long_for_a_socket_address(directory, monkeypatch, has_proc):
     if not has_proc:
-        monkeypatch.setattr(sockets, "PROC_DESCRIPTORS", str(directory.path / "missing"))
+        monkeypatch.setattr(posix_sockets, "PROC_DESCRIPTORS", str(directory.path / "missing"))
     directory.path = directory.path / ("d" * 200)
     owner = directory.owner()
     directory.guest().create_topic("t")
