@@ -16,7 +16,7 @@ from streamlog.storage import replacement
 from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import FILE_MODE, FORMAT_FILE, store_names, translated
-from streamlog.storage.format_file import overwrite_format, read_format
+from streamlog.storage.format_file import FORMAT_NUMBER, overwrite_format, read_existing_format, read_format
 from streamlog.version import VERSION
 
 
@@ -54,7 +54,8 @@ def restore(copy: str, path: str, *, force: bool = False) -> DirectoryReport:
                         reader.directory, stores.brokers, stores.unopened, stores.metadata, folder
                     )
                 )
-                overwrite_format(location, f"streamlog {VERSION}")
+                number = max(FORMAT_NUMBER, read_existing_format(reader.directory.location).number)
+                overwrite_format(location, f"streamlog {VERSION}", number)
     return report
 
 

@@ -36,6 +36,8 @@ if TYPE_CHECKING:
 FORMAT_TEMP_FILE: Final = "FORMAT.new"
 FORMAT_MAGIC: Final = "streamlog-store"
 FORMAT_NUMBER: Final = 2
+EVENT_STORE_FORMAT: Final = 3
+"""The format of a directory that has, or has had, an event store. Other directories keep FORMAT_NUMBER."""
 
 
 class StoreFormat(msgspec.Struct, frozen=True, gc=False):
@@ -63,10 +65,10 @@ def read_format(path: str | os.PathLike[str]) -> StoreFormat | None:
         )
     facts = dict(line.split(" ", 1) for line in lines[1:] if " " in line)
     written_by = facts.get("written-by", "unknown")
-    if int(number) > FORMAT_NUMBER:
+    if int(number) > EVENT_STORE_FORMAT:
         raise UnsupportedFormatError(
             f"{path} has store format {number}, written by streamlog {written_by}, but this version "
-            f"supports formats up to {FORMAT_NUMBER}; the directory was not modified; upgrade streamlog",
+            f"supports formats up to {EVENT_STORE_FORMAT}; the directory was not modified; upgrade streamlog",
             path=str(path),
             format=int(number),
             written_by=written_by,
@@ -106,15 +108,23 @@ def ensure_format(path: str, written_by: str) -> StoreFormat:
     return StoreFormat(FORMAT_NUMBER, written_by)
 
 
-def overwrite_format(location: str, written_by: str) -> None:
+def raise_format(location: str, number: int, written_by: str) -> None:
+    """Make FORMAT show at least `number`. Raises StorageError."""
+    if read_existing_format(location).number < number:
+        overwrite_format(location, written_by, number)
+
+
+def overwrite_format(location: str, written_by: str, number: int = FORMAT_NUMBER) -> None:
     """Overwrite FORMAT in place, within one sector, because readers may hold locks on it. Raises StorageError."""
     try:
         with open(os.path.join(location, FORMAT_FILE), "r+b", buffering=0) as file:
-            file.write(_format_text(written_by).encode().ljust(os.fstat(file.fileno()).st_size, b"\n"))
+            file.write(
+                _format_text(written_by, number).encode().ljust(os.fstat(file.fileno()).st_size, b"\n")
+            )
             sync_file(file.fileno())
     except OSError as error:
         raise failed(f"write {FORMAT_FILE} in {location}", location, error) from error
 
 
-def _format_text(written_by: str) -> str:
-    return f"{FORMAT_MAGIC} {FORMAT_NUMBER}\nwritten-by {written_by}\n"
+def _format_text(written_by: str, number: int = FORMAT_NUMBER) -> str:
+    return f"{FORMAT_MAGIC} {number}\nwritten-by {written_by}\n"

@@ -27,7 +27,7 @@ from streamlog.storage.directory import ClusterDirectory
 from streamlog.storage.env import Environment
 from streamlog.storage.env_files import has_data
 from streamlog.storage.filesystem import failed, is_new, sync_directory
-from streamlog.storage.format_file import read_format
+from streamlog.storage.format_file import raise_format, read_existing_format, read_format
 from streamlog.storage.timelines import new_timeline, read_timelines, write_timelines
 
 if TYPE_CHECKING:
@@ -74,6 +74,8 @@ def backup_environments(
     try:
         try:
             copy_stores(directory, brokers, faults, metadata, copy.location)
+            copied = read_existing_format(directory.location)  # now, since a new event store raises it
+            raise_format(copy.location, copied.number, copied.written_by)
         finally:
             copy.close()
         (partial / "LOCK").unlink(missing_ok=True)
