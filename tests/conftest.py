@@ -145,6 +145,11 @@ def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line(
         "markers", "exclusive(reason): tests what is meant to differ in a guest; skipped by `make guests`"
     )
+    config.addinivalue_line(
+        "markers", "posix(feature): tests a feature that Windows lacks, and is skipped there"
+    )
+    if sys.platform == "win32":
+        config.pluginmanager.import_plugin("tests.windows")
     if config.option.through_guest:
         config.pluginmanager.import_plugin("tests.through_guest")
     if hasattr(config, "workerinput"):

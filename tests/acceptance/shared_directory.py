@@ -27,6 +27,7 @@ from collections import Counter, defaultdict
 from pathlib import Path
 
 import streamlog
+from streamlog.runtime import platform
 from tests.waiting import until
 
 ROLES = ("single", "lists", "transactions", "copier", "copier", "member", "member")
@@ -44,7 +45,9 @@ ROOT = Path(__file__).resolve().parents[2]
 def work(options):
     """Run one role until standard input ends, and append what was acknowledged or read to a file."""
     ending = threading.Event()
-    notes = os.open(Path(options.place, f"{options.name}.notes"), os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+    notes = platform.open_descriptor(
+        Path(options.place, f"{options.name}.notes"), os.O_WRONLY | os.O_CREAT | os.O_APPEND
+    )
     path = Path(options.place, "data")
     with streamlog.open(path, shared=True, brokers=options.brokers, sync=options.sync) as cluster:
         for topic in ("log", "copies"):
@@ -52,7 +55,8 @@ def work(options):
         group = cluster.consumer_group(options.role, ["log"], isolation_level="read_committed")
 
         def await_end():
-            os.read(0, 1)
+            while not platform.is_readable(0, 1):
+                pass
             ending.set()
             while options.role == "copier":
                 group.stop()
@@ -163,7 +167,9 @@ class Trial:
         hits_owner = owners and (must_kill_owner or self.random.random() < 0.6)
         victims = {self.random.choice(owners if hits_owner else self.running)}
         how = (
-            "killed" if must_kill_owner else self.random.choices(("killed", "ended", "stopped"), (6, 1, 1))[0]
+            "killed"
+            if must_kill_owner
+            else self.random.choices(("killed", "ended", "stopped"), (6, 1, not platform.IS_WINDOWS))[0]
         )
         if how == "killed" and self.random.random() < 0.3:
             victims.add(self.random.choice(self.running))

@@ -58,6 +58,7 @@ def test_exceptions_map_to_exit_codes_and_messages(
     assert ("Traceback" in cli("verify", "--debug").err) == (code == 1)
 
 
+@pytest.mark.posix("SIGTERM")
 def test_sigterm_is_like_ctrl_c(cli: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     from streamlog.cli.commands import verify
 
@@ -127,6 +128,7 @@ def test_library_import_does_not_load_cli_modules() -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.posix("a shell that closes descriptors")
 def test_closed_standard_streams_are_tolerated(store: str) -> None:
     for command in (
         "printf 'one\\n' | {} produce logs --create >&-",

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 from pathlib import Path
 
 import pytest
@@ -62,7 +63,7 @@ def test_server_admits_commands_and_programs(cli, process, store) -> None:
     assert cli("produce", "logs", "--create", stdin=b"1\n").code == 0
     with streamlog.open(store, shared=True) as program, program.producer() as producer:
         assert not program.is_owner
-        server.terminate()
+        server.send_signal(signal.SIGINT)
         assert server.wait(60) == 0
         producer.send("logs", b"2").result()
         assert program.is_owner

@@ -9,7 +9,6 @@ owner.kill()                               # SIGKILL
 from __future__ import annotations
 
 import ast
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -45,7 +44,7 @@ class OwnerProcess:
 
     def kill(self) -> None:
         """Send SIGKILL, so that nothing is closed or flushed."""
-        self.process.send_signal(signal.SIGKILL)
+        self.process.kill()
         self._reap()
 
     def close(self) -> None:

@@ -10,8 +10,6 @@ from __future__ import annotations
 import json
 import os
 import random
-import select
-import signal
 import subprocess
 import sys
 import time
@@ -19,6 +17,7 @@ from pathlib import Path
 
 import pytest
 
+from streamlog.runtime import platform
 from tests.integration.judging import Said, judge
 
 ROOT = Path(__file__).resolve().parent.parent.parent
@@ -50,7 +49,7 @@ def run_and_kill(
         while heard.count(b"\n") <= lines_wanted or not all(mark in heard for mark in awaited):
             if time.monotonic() > deadline:
                 break
-            if select.select([pipe], [], [], 0.5)[0]:
+            if platform.is_readable(pipe, 0.5):
                 some = os.read(pipe, 1 << 16)
                 if not some:
                     break
@@ -59,11 +58,12 @@ def run_and_kill(
         pause = time.perf_counter() + chance.random() * 0.004
         while time.perf_counter() < pause:
             pass
-        writer.send_signal(signal.SIGKILL)
+        has_ended = writer.poll() is not None
+        writer.kill()
         while some := os.read(pipe, 1 << 16):
             heard += some
         errors = writer.stderr.read().decode()
-    assert writer.returncode == -signal.SIGKILL, f"the writer ended by itself: {errors}"
+    assert not has_ended, f"the writer ended by itself: {errors}"
     assert heard.startswith(b"R\n"), errors
     said.hear(heard.decode())
 

@@ -124,6 +124,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.mark.integration
+@pytest.mark.posix("mounts")
 def test_cluster_recovers_from_a_full_disk(small_disk: Path) -> None:
     ballast = small_disk / "somebody's file"
     ballast.write_bytes(bytes(512 * 1024))
@@ -131,6 +132,7 @@ def test_cluster_recovers_from_a_full_disk(small_disk: Path) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.posix("resource limits")
 def test_cluster_recovers_from_a_file_size_limit(tmp_path: Path) -> None:
     """RLIMIT_FSIZE needs no privileges. The storage engine gets EFBIG."""
     program = (

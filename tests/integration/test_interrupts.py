@@ -612,11 +612,13 @@ def sigint(path: Path, seconds: float) -> None:
 
 
 @pytest.mark.integration
+@pytest.mark.posix("a signal every few milliseconds")
 def test_process_survives_repeated_sigint(tmp_path: Path) -> None:
     sigint(tmp_path / "data", 1.0)
 
 
 @pytest.mark.long
 @pytest.mark.integration
+@pytest.mark.posix("a signal every few milliseconds")
 def test_process_survives_repeated_sigint_long(tmp_path: Path) -> None:
     sigint(tmp_path / "data", 30.0)

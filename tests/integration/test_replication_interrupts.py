@@ -95,6 +95,7 @@ def test_interrupted_flush_delivers_all_records(cluster: Any) -> None:
     sys.version_info < (3, 11), reason="3.10 passes over an `except` or `finally` that is struck as it begins"
 )
 @pytest.mark.usefixtures("without_gc")
+@pytest.mark.posix("SIGALRM")
 def test_two_consecutive_signals_lose_no_record(cluster: Any) -> None:
     """They are microseconds apart, so the second arrives while the first is being handled."""
     chance, left, taken = random.Random(9), 0, []

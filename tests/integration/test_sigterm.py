@@ -22,6 +22,8 @@ import streamlog, streamlog.aio
 from streamlog.runtime import signals
 from tests.integration import runners
 
+pytestmark = pytest.mark.posix("SIGTERM")
+
 def say(*words):
     os.write(1, " ".join(map(str, words)).encode() + b"\\n")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 import signal
 import subprocess
@@ -28,7 +29,7 @@ def run(path, *arguments):
         stdout=subprocess.PIPE,
         text=True,
         cwd=root,
-        env={"PYTHONPATH": str(root), "PATH": ""},
+        env={**os.environ, "PYTHONPATH": str(root)},
     )
 
 

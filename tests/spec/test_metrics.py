@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -285,6 +286,8 @@ def test_flush_metric_counts_commits_synced_to_disk(tmp_path: Path) -> None:
         assert cluster.metrics().value(flushes, "Count") == 0
 
 
+@pytest.mark.posix("/proc")
+@pytest.mark.skipif(sys.platform == "darwin", reason="macOS has no /proc")
 def test_disk_io_metrics_come_from_the_process_counters(cluster: streamlog.Cluster) -> None:
     facts = dict(line.split(": ") for line in Path("/proc/self/io").read_text().splitlines())
     metrics = cluster.metrics()

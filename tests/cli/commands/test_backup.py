@@ -59,7 +59,7 @@ def test_interrupted_backup_leaves_nothing(cli: Any, tmp_path: Path, monkeypatch
         partial = path.with_name(f"{path.name}.partial-{os.getpid()}")
         partial.mkdir()
         (partial / "FORMAT").write_text("half")
-        os.kill(os.getpid(), signal.SIGINT)
+        signal.raise_signal(signal.SIGINT)
         exited.wait(60)
 
     class Left(BaseException):

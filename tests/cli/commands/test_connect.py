@@ -173,8 +173,8 @@ def test_failed_connector_can_be_restarted_while_another_keeps_running(
     (folder / "out.csv").write_text("file,value\n")
     assert cli("connect", "restart", name).text == f"{name}: RUNNING\n"
     waiting.until(lambda: b"two" in (folder / "out.csv").read_bytes(), seconds=30)
-    running.terminate()
-    assert running.wait(60) == 143
+    running.send_signal(signal.SIGINT)
+    assert running.wait(60) == 130
 
 
 def test_invalid_arguments_are_reported(cli: Any, store: str) -> None:

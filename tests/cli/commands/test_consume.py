@@ -326,6 +326,7 @@ def test_broken_pipe_exits_quietly_without_committing(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("is_open", [True, False], ids=["a pipe without a reader", "closed"])
+@pytest.mark.posix("a shell that closes descriptors")
 def test_stdout_closed_from_the_start_commits_nothing(cli: Any, store: str, is_open: bool) -> None:
     """Output that would fit in a buffer was still never read, so it must not be committed."""
     cli("produce", "logs", "--create", stdin=b"one\ntwo\n")
@@ -346,6 +347,7 @@ def test_stdout_closed_from_the_start_commits_nothing(cli: Any, store: str, is_o
 
 
 @pytest.mark.integration
+@pytest.mark.posix("/dev/full")
 def test_write_error_is_reported_and_nothing_is_committed(
     filled: Any, process: Start, tmp_path: Path
 ) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import signal
 from pathlib import Path
 from typing import Any
@@ -57,7 +56,7 @@ def test_mirror_follows_to_kafka_until_a_signal(source: str, process: Any, tmp_p
         with target.consumer(isolation_level="read_committed") as consumer:
             consumer.assign(("orders", 0))
             records = [record.value for _, record in zip(range(2), consumer, strict=False)]
-        os.kill(started.pid, signal.SIGINT)
+        started.send_signal(signal.SIGINT)
         out, err = started.communicate(timeout=60)
         assert started.returncode == 130 and records == [b"a", b"b"], err
         assert b"copied 2 records from 2 topics" in out and target.groups == []

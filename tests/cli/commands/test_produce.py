@@ -314,6 +314,7 @@ def test_piped_lines_are_written_as_they_arrive(process: Start, cli: Any) -> Non
 
 
 @pytest.mark.integration
+@pytest.mark.posix("SIGTERM")
 def test_sigterm_exits_cleanly(process: Start, cli: Any) -> None:
     cli("topics", "create", "logs")
     producing = process("produce", "logs", "--json")

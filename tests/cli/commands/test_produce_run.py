@@ -270,6 +270,7 @@ sys.exit(main(sys.argv[1:]))
 
 @pytest.mark.integration
 @pytest.mark.parametrize("options", [[], ["--header", "a=1"], ["--key-regex", r"(\d)$"]])
+@pytest.mark.posix("resource limits")
 def test_nothing_is_written_after_a_line_that_hit_a_full_disk(
     cli: Any, store: str, tmp_path: Path, options: list[str]
 ) -> None:

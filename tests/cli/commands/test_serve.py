@@ -71,6 +71,7 @@ def test_unknown_option_is_rejected(cli: Any, tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.posix("file modes")
 def test_non_loopback_host_requires_a_private_users_file(tmp_path: Path) -> None:
     users = tmp_path / "users"
     users.write_text("alice:secret")

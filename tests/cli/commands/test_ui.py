@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import signal
 from typing import Any
 from urllib.request import ProxyHandler, Request, build_opener
 
@@ -35,7 +36,7 @@ def test_console_leaves_the_directory_to_programs(process: Any, store: str) -> N
     with streamlog.open(store) as cluster:
         assert [record.value for record in cluster.topic("orders")[0].read()] == [b"hello"]
         assert get(url, "/topics/orders/partitions.json")["partitions"][0]["high_watermark"] == 1
-    started.terminate()
+    started.send_signal(signal.SIGINT)
     assert (started.wait(), started.stderr.read()) == (0, b"")
 
 
