@@ -44,6 +44,7 @@ if _TYPE_CHECKING:
     from streamlog.client.cancellation import Cancellation
     from streamlog.client.cluster.topic import Partition, Topic
     from streamlog.client.consuming.consumer import Consumer
+    from streamlog.client.events.event_store import EventStore, History
     from streamlog.client.groups.consumer_group import ConsumerGroup
     from streamlog.client.producing.producer import Producer
     from streamlog.client.queues.job import Job, QueueStatus
@@ -82,6 +83,8 @@ __all__ = [
     "Columns",
     "Consumer",
     "ConsumerGroup",
+    "EventStore",
+    "History",
     "Job",
     "OffsetAndMetadata",
     "OffsetAndTimestamp",
@@ -132,6 +135,8 @@ _LAZY_IMPORTS = {
     "Columns": "streamlog.columns",
     "Consumer": "streamlog.client.consuming.consumer",
     "ConsumerGroup": "streamlog.client.groups.consumer_group",
+    "EventStore": "streamlog.client.events.event_store",
+    "History": "streamlog.client.events.event_store",
     "Job": "streamlog.client.queues.job",
     "Partition": "streamlog.client.cluster.topic",
     "Producer": "streamlog.client.producing.producer",

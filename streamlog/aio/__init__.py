@@ -29,6 +29,7 @@ The package contains these modules:
     group            consumer groups, and `run` with coroutine handlers
     share_consumer   consumers of job queues
     share_group      job queues, and `run` with coroutine handlers
+    event_store      event stores, whose calls run in worker threads
     transactions     transactions, which begin and end in worker threads
     processing       `process` with coroutine handlers
     sql              SQL statements for `await` and `async for`
@@ -38,6 +39,7 @@ The package contains these modules:
 
 from streamlog.aio.cluster import Cluster, Partition, Topic, connect, open
 from streamlog.aio.consumer import Consumer
+from streamlog.aio.event_store import EventStore
 from streamlog.aio.group import ConsumerGroup
 from streamlog.aio.producer import Producer
 from streamlog.aio.share_consumer import ShareConsumer
@@ -47,6 +49,7 @@ __all__ = [
     "Cluster",
     "Consumer",
     "ConsumerGroup",
+    "EventStore",
     "Partition",
     "Producer",
     "ShareConsumer",

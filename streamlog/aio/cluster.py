@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any
 from weakref import WeakKeyDictionary
 
 from streamlog.aio.consumer import Consumer
+from streamlog.aio.event_store import EventStore
 from streamlog.aio.group import ConsumerGroup
 from streamlog.aio.missing_await import NeedsAsyncWith, NeedsAwait
 from streamlog.aio.processing import in_loop, in_thread
@@ -429,6 +430,27 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         self._blocking._check_open()
         blocking = BlockingShareGroup(self._blocking, group_id, topics, config, options)
         return ShareGroup(self._workers, blocking, self._consumers.setdefault)
+
+    @typed_as(signatures.aio_event_store)
+    async def event_store(
+        self,
+        name: str,
+        *,
+        key: Any = None,
+        value: Any = None,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> EventStore:
+        """Return an event store, creating its topic if necessary. See `streamlog.Cluster.event_store`.
+
+        Returns:
+            The event store.
+        """
+        options.update(partitions=partitions, replication_factor=replication_factor, config=config)
+        blocking = await self._workers.call(self._blocking.event_store, name, key=key, value=value, **options)
+        return EventStore(self._workers, blocking)
 
     @typed_as(signatures.aio_process)
     async def process(

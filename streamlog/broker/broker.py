@@ -30,6 +30,7 @@ from streamlog.broker.coordinators.host import COORDINATORS, CoordinatorHost
 from streamlog.broker.metrics.topic_meters import TopicMeters
 from streamlog.broker.partitions import maintenance, producing
 from streamlog.broker.partitions.deletion import FAILED_PAUSE_MS, Deletions
+from streamlog.broker.partitions.event_stores import EventStores
 from streamlog.broker.partitions.flushing import Flushing
 from streamlog.broker.partitions.maintenance import (
     TrimHead,
@@ -90,6 +91,7 @@ class Broker(RequestHandler):
         self.deciders[Tick] = self._decide_tick
         self.deciders.update(dict.fromkeys(COORDINATORS, self._coordinate))
         self.deletions = Deletions(self)
+        self.event_stores = EventStores(self)
         self.flushing = Flushing(self, config.flush_ms)
         self._down: StreamlogError | None = None
         self.epoch = -1  # the controller assigns one at each start: `BrokerImage.broker_epoch`
@@ -258,6 +260,8 @@ class Broker(RequestHandler):
             partition = self.partitions.get((name, number))
             if partition is not None and partition.topic_id == topic.topic_id:
                 partition.configure(config)
+        if config.event_store:
+            self.event_stores.index_topic(topic)
 
     def configure(self, config: ClusterConfig) -> None:
         """Apply a new configuration to the broker and its loaded partitions."""
@@ -308,6 +312,7 @@ class Broker(RequestHandler):
     def _next_deadline_ms(self, now_ms: int) -> int | None:
         deadlines = [
             self.deletions.deadline_ms(),
+            self.event_stores.deadline_ms(),
             self.flushing.deadline_ms,
             self.coordinators.next_deadline_ms(),
         ]
@@ -348,6 +353,7 @@ class Broker(RequestHandler):
         self.coordinators.on_tick(turn)
         if self.replication is not None:
             self.replication.on_tick(turn)
+        self.event_stores.on_tick(turn)
         deadline_ms = self.deletions.deadline_ms()
         if deadline_ms is not None and deadline_ms <= turn.now_ms:
             self.deletions.stage_slice(turn)

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
+from streamlog.broker.partitions.event_stores import RebuildKeyIndex
 from streamlog.broker.partitions.maintenance import SwapCompacted, TrimHead
 from streamlog.broker.partitions.partition import is_untrimmed
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Tick
@@ -39,6 +40,8 @@ def purge(cluster: BrokerCluster) -> dict[str, int]:
     for replicas in _partitions(cluster):
         for replica in replicas:
             _cut_first_batch(replica)
+            if replica.config.event_store and replica.state.log_end_offset:
+                _rebuild_key_index(replica)
     return dict(_start_offsets(cluster) - starts)
 
 
@@ -88,6 +91,13 @@ def _unfinished(cluster: BrokerCluster) -> str:
                 replica.home.call(TrimHead(replica), INTERNAL_WAIT_MS)
                 return f"the old records of {replica.name} cannot be deleted"
     return ""
+
+
+def _rebuild_key_index(replica: Partition) -> None:
+    """Drop the entries that truncation has left, and restore any that were lost."""
+    for is_clearing in (True, False):
+        while not replica.home.call(RebuildKeyIndex(replica, is_clearing), INTERNAL_WAIT_MS):
+            pass
 
 
 def _cut_first_batch(replica: Partition) -> None:

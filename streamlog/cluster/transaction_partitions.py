@@ -24,6 +24,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Protocol
 
 from streamlog.broker.requests.api import AddPartitions, TransactionRequest
+from streamlog.broker.requests.conditional_batches import CONDITIONAL
 from streamlog.broker.turns.pending import Pending
 from streamlog.cluster.deliveries import Item, Key
 from streamlog.errors import ClosedError, NetworkError, StreamlogError
@@ -110,15 +111,22 @@ def sendable(key: Key, items: list[Item]) -> list[Item]:
 
 
 def other_producers_first(key: Key, queue: deque[Item], now_ms: int) -> deque[Item]:
-    """Reorder a queue so that other producers go first if its head is waiting for a coordinator."""
-    if not_in_transaction(key, [queue[0]]) is None:
+    """Reorder a queue so that other producers go first if its head is waiting for a coordinator.
+
+    The same applies to a conditional batch, which may be waiting for a transaction whose batches come after it.
+    """
+
+    def may_be_overtaken(item: Item) -> bool:
+        return item.batch.leader_epoch == CONDITIONAL or not_in_transaction(key, [item]) is not None
+
+    if not may_be_overtaken(queue[0]):
         return queue
-    adding = {
+    waiting = {
         item.delivery.produce.identity
         for item in queue
-        if item.not_before_ms > now_ms and not_in_transaction(key, [item]) is not None
+        if item.not_before_ms > now_ms and may_be_overtaken(item)
     }
-    return deque(sorted(queue, key=lambda item: item.delivery.produce.identity in adding))
+    return deque(sorted(queue, key=lambda item: item.delivery.produce.identity in waiting))
 
 
 def is_of_ended_transaction(item: Item) -> bool:

@@ -35,6 +35,7 @@ from streamlog.config.option_rules import (
     Words,
 )
 from streamlog.config.options import Role, kafka_text
+from streamlog.errors import ConfigError
 
 _MS = Integer(0, INT32_MAX)
 _MS_LONG = Integer(0)
@@ -571,6 +572,12 @@ class TopicConfig(Role, frozen=True, kw_only=True):
     flush_messages: Annotated[
         int, Integer(1), "Number of records after which a partition is synced to disk."
     ] = INT64_MAX
+    event_store: Annotated[
+        bool | None,
+        Maybe(Flag()),
+        "Index the records by key and keep all of them, whatever the cluster's defaults are. "
+        "`cluster.event_store` sets this, and it cannot be unset.",
+    ] = None
 
     @classmethod
     def with_overrides(cls, overrides: Mapping[str, str], defaults: ClusterConfig) -> TopicConfig:
@@ -608,13 +615,37 @@ class TopicConfig(Role, frozen=True, kw_only=True):
         return "delete" in self.cleanup_policy
 
     def _checked(self, given: frozenset[str]) -> Self:
+        if self.event_store:
+            self._check_keeps_events(given)
         if self.min_compaction_lag_ms > self.max_compaction_lag_ms:
             option = "min_compaction_lag_ms"
             allowed = f"<= max.compaction.lag.ms = {self.max_compaction_lag_ms}"
             raise self.conflict(option, allowed, "decrease it or increase the maximum")
         return self
 
+    def _check_keeps_events(self, given: frozenset[str]) -> None:
+        for option, loses_events in (
+            ("retention_ms", self.retention_ms >= 0),
+            ("retention_bytes", self.retention_bytes >= 0),
+            ("cleanup_policy", self.compacts),
+        ):
+            if loses_events and option in given:
+                value = kafka_text(getattr(self, option))
+                raise ConfigError(
+                    f"a topic with {option}={value} cannot be an event store: an event store keeps every record, "
+                    "because reads and versions depend on each key's whole history; omit the option, or reset "
+                    f"it with alter_config({option}=None)",
+                    option=option,
+                    value=value,
+                    allowed="no retention limit and no compaction",
+                )
+
     def _resolve_conflicts(self, stored: frozenset[str]) -> Self:
+        if self.event_store and (self.compacts or (self.retention_ms, self.retention_bytes) != (-1, -1)):
+            kept = msgspec.structs.replace(
+                self, cleanup_policy=("delete",), retention_ms=-1, retention_bytes=-1
+            )
+            return kept._resolve_conflicts(stored)  # the cluster's defaults do not apply
         shortest_ms, longest_ms = self.min_compaction_lag_ms, self.max_compaction_lag_ms
         if shortest_ms <= longest_ms:
             return self

@@ -9,6 +9,7 @@ StreamlogError
                        DamagedFileError, UnsupportedOperationError
   producer, consumer   DeliveryError, BufferExhaustedError, ProducerBusyError, CommitFailedError,
                        NoOffsetForPartitionError, LogTruncationError
+  event stores         VersionConflictError
   listener             ListenerError
   simulation           SimulationStalledError
   streams, SQL         StreamProcessingError, TopologyChangedError, SqlError, QueryCancelledError
@@ -137,6 +138,16 @@ class ProducerBusyError(StreamlogTimeoutError, IllegalStateError, indefinite=Fal
 
 class CommitFailedError(StreamlogError, RuntimeError):
     """The commit failed because the group rebalanced without this consumer."""
+
+
+class VersionConflictError(StreamlogError, RuntimeError):
+    """The key of an event store does not have the expected version, so nothing was appended.
+
+    `actual` is the version that the key had.
+    """
+
+    expected: int = 0
+    actual: int = 0
 
 
 class JobFailedError(StreamlogError):
@@ -420,5 +431,6 @@ __all__ = [
     "UnsupportedOperationError",
     "UnsupportedSaslMechanismError",
     "UnsupportedVersionError",
+    "VersionConflictError",
     "error_class",
 ]

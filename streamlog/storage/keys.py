@@ -81,6 +81,25 @@ ABORTED_TRANSACTION_LAYOUT: Final = (
     Field("first_offset", "q", "offset of the transaction's first record in this log"),
 )
 
+INDEX_KEY_LAYOUT: Final = (
+    Field("log_id", "I", "ID of the log"),
+    Field(
+        "number",
+        "Q",
+        "2^63 + 2^61 + the slot: the CRC-32C of a record key or, for a marker, 2^32 + its producer ID modulo 2^32",
+    ),
+    Field("last_offset", "Q", "last offset of a batch that has such a key or marker"),
+)
+INDEX_LOCATION_LAYOUT: Final = (
+    Field("distance", "I", "last offset of the batch minus the offset of the record"),
+    Field("timestamp", "q", "timestamp of the record"),
+    Field("key_start", "I", "position of the key's bytes, counted from the batch's `attributes`"),
+    Field("key_size", "I", "size of the key"),
+    Field("value_start", "I", "position of the value's bytes"),
+    Field("value_size", "I", "size of the value"),
+    Field("checksum", "I", "CRC-32C of the batch's `crc`, this location with a checksum of 0, and the value"),
+)
+
 FOLD_HEAD_LAYOUT: Final = (
     Field("mark", "B", "0xC1, a byte that no msgpack value starts with"),
     Field(
@@ -111,6 +130,7 @@ class CheckpointKind(IntEnum):
     ABORTED_TRANSACTIONS = 4  # unused; each aborted transaction has its own key, above ABORTED_BASE
     FOLD = 5  # a fold's saved state, or FOLD_HEAD_LAYOUT if the state is split into pieces
     PRODUCER_STATE_BEFORE = 6  # the previous PRODUCER_STATE, used after truncation below the newest one
+    KEY_INDEX = 7  # INDEXED_END: the offset below which the batches are in the key index (`key_index`)
 
 
 FOLD_PIECES: Final = 1 << 16
@@ -127,6 +147,10 @@ LOG_ID_MAX: Final = (1 << 32) - 1
 OFFSET_MAX: Final = (1 << 63) - 1
 CHECKPOINT_BASE: Final = 1 << 63
 CHECKPOINT_VERSION: Final = 1
+INDEX_BASE: Final = CHECKPOINT_BASE + (1 << 61)
+"""The entries of a key index (INDEX_KEY_LAYOUT) are stored at this number plus their slot."""
+MARKER_SLOTS: Final = 1 << 32
+"""The number of slots for keys, after which follow as many for transaction markers."""
 ABORTED_BASE: Final = CHECKPOINT_BASE + (1 << 62)
 """An aborted transaction (ABORTED_TRANSACTION_LAYOUT) is stored at this number plus its marker's offset."""
 OFFSET_BITS_MAX: Final = 1 << 62
@@ -141,17 +165,25 @@ LOG_CHECKPOINT: Final = layout_struct(LOG_CHECKPOINT_LAYOUT)
 CLEANER_CHECKPOINT: Final = layout_struct(CLEANER_CHECKPOINT_LAYOUT)
 FOLD_HEAD: Final = layout_struct(FOLD_HEAD_LAYOUT)
 ABORTED_TRANSACTION: Final = layout_struct(ABORTED_TRANSACTION_LAYOUT)
+INDEX_KEY: Final = layout_struct(INDEX_KEY_LAYOUT)
+INDEX_LOCATION: Final = layout_struct(INDEX_LOCATION_LAYOUT)
+INDEXED_END: Final = Struct(">q")
 
 BATCH_START: Final = BATCH_VALUE_PREFIX.size
 
 pack_key: Final = KEY.pack  # (log id, last offset)
-unpack_key: Final = KEY.unpack
+unpack_key: Final = KEY.unpack_from  # also accepts the longer keys of a key index, which start like any other
 unpack_running_max: Final = BATCH_VALUE_PREFIX.unpack_from
 
 
 def checkpoint_key(log_id: int, kind: int) -> bytes:
     """Return the key of one of a log's checkpoints."""
     return pack_key(log_id, CHECKPOINT_BASE + kind)
+
+
+def is_index_key(key: bytes | memoryview) -> bool:
+    """Return whether a key of a store is that of an entry in a key index."""
+    return len(key) == INDEX_KEY.size and 0 <= unpack_key(key)[1] - INDEX_BASE < 2 * MARKER_SLOTS
 
 
 def is_corrupt_batch(key: bytes | memoryview, value: bytes | memoryview) -> bool:

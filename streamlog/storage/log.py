@@ -51,6 +51,7 @@ from streamlog.storage.keys import (
     CHECKPOINT_VERSION,
     CLEANER_CHECKPOINT,
     DOOMED,
+    INDEXED_END,
     LOG_ID_MAX,
     PAUSED_CLEANER_VERSION,
     CheckpointKind,
@@ -119,6 +120,16 @@ def append(
     )
     transaction.put(pack_key(log_id, base_offset + batch.last_offset_delta), head + batch.payload)
     return size_bytes
+
+
+def indexed_end(reader: Reader, log_id: int) -> int:
+    """Return the offset below which all batches are in the log's `key_index`, or 0 if it has none."""
+    value = reader.get(checkpoint_key(log_id, CheckpointKind.KEY_INDEX))
+    return INDEXED_END.unpack(value)[0] if value is not None and len(value) == INDEXED_END.size else 0
+
+
+def put_indexed_end(transaction: WriteTransaction, log_id: int, offset: int) -> None:
+    put_extra(transaction, log_id, CheckpointKind.KEY_INDEX, INDEXED_END.pack(offset))
 
 
 # -- reading ---------------------------------------------------------------------------------------
@@ -410,6 +421,8 @@ def truncate_tail(
         else:
             end_offset = 0 if is_corrupt else end_offset
         _lower_cleaner_checkpoint(transaction, log_id, end_offset)
+        if indexed_end(transaction, log_id) > end_offset:
+            put_indexed_end(transaction, log_id, end_offset)
     except EngineError as error:
         raise transaction.environment.named(error) from error
     return TruncatedTail(deleted_bytes, deleted_batches, end_offset, max_timestamp, done)

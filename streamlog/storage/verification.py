@@ -3,7 +3,7 @@
     1. structure   all keys and headers, in one snapshot: key kinds, offsets, running maximum
                    timestamps, epochs, checkpoints
     2. bodies      all batches, in slices of a few MB with one snapshot each: CRC, decoding, and the
-                   offsets and timestamps of the records
+                   offsets and timestamps of the records; then their entries in a key index
 
 A store can be verified while it is in use: the short first phase sees a single commit, and the long second
 phase does not pin pages for long. `env_files.verify_file` checks LMDB's own pages, and
@@ -24,6 +24,7 @@ import msgspec
 
 from streamlog.errors import CorruptStoreError, StreamlogError
 from streamlog.format.batch import HEADER_BYTES, Batch, BatchHeader, parse_batch, parse_header
+from streamlog.storage import key_index
 from streamlog.storage.cleaner import load_cleaner_checkpoint
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import EngineError
@@ -36,6 +37,7 @@ from streamlog.storage.keys import (
     ENVIRONMENT_LOG_ID,
     KEY,
     CheckpointKind,
+    is_index_key,
     pack_key,
     unpack_key,
     unpack_running_max,
@@ -182,7 +184,10 @@ def _walk_keys(reader: Reader, report: EnvironmentReport, compacted: Collection[
     while found:
         key, value = cursor.item()
         if len(key) != KEY.size:
-            report.add(ENVIRONMENT_LOG_ID, NO_OFFSET, "unknown key", f"{KEY.size} bytes", bytes(key).hex())
+            if not is_index_key(key):  # `key_index.problems` checks those
+                report.add(
+                    ENVIRONMENT_LOG_ID, NO_OFFSET, "unknown key", f"{KEY.size} bytes", bytes(key).hex()
+                )
         else:
             log_id, number = unpack_key(key)
             if log_id == ENVIRONMENT_LOG_ID:
@@ -358,6 +363,8 @@ def check_bodies(
         report.bytes_checked += slice_bytes
         if on_bytes is not None:
             on_bytes(report.name, slice_bytes)
+    for last_offset, what in key_index.problems(environment, log_id):
+        report.add(log_id, last_offset, what)
 
 
 def _body_problems(data: bytes) -> Iterator[tuple[str, object, object]]:

@@ -16,6 +16,7 @@ Leases, elections and ISR changes, which multi-broker clusters need, are in `bro
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -52,7 +53,9 @@ from streamlog.storage import log
 from streamlog.storage.env import Environment
 from streamlog.storage.env_transactions import Snapshot, WriteTransaction
 from streamlog.storage.fold_checkpoints import load_fold
+from streamlog.storage.format_file import EVENT_STORE_FORMAT, raise_format
 from streamlog.storage.keys import BATCH_START, CheckpointKind, pack_key
+from streamlog.version import VERSION
 
 if TYPE_CHECKING:
     from streamlog.broker.controller.controller import Controller
@@ -229,6 +232,10 @@ class MetadataLog(RequestHandler):
         if not self._checked(records):
             turn.reply(pending, reply)
             return None
+        if any(map(_declares_event_store, records)):  # first, so that no earlier release ever opens one
+            raise_format(
+                os.path.dirname(self.environment.location), EVENT_STORE_FORMAT, f"streamlog {VERSION}"
+            )
         self.transaction(turn, reclaiming=self._frees(request))
         self._append(turn, records)
         turn.reply(pending, reply)
@@ -402,6 +409,12 @@ class MetadataLog(RequestHandler):
                 self.save_checkpoint()
 
         self.stop(lambda: try_to_save(save))
+
+
+def _declares_event_store(record: object) -> bool:
+    return isinstance(record, (TopicCreated, TopicConfigChanged)) and topic_changes.is_event_store(
+        record.config
+    )
 
 
 def replace_history(

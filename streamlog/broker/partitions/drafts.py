@@ -98,6 +98,8 @@ class PartitionDraft(msgspec.Struct, eq=False):
         transaction = turn.transaction or broker.transaction(turn)
         log.put_checkpoint(transaction, partition.log_id, state)
         self.is_written = True
+        if config.event_store:
+            broker.event_stores.index(turn, self)
         table = partition.producers
         if table is None:
             if not self.producers:

@@ -149,9 +149,14 @@ class Partition(Watched):
             and config.message_timestamp_type == "CreateTime"
             and config.message_timestamp_before_max_ms == INT64_MAX
         )
-        # Whether the above holds and an append cannot trigger retention or a flush. `direct_writes` requires
-        # this.
-        self.takes_all = self.is_plain and config.retention_bytes < 0 and config.flush_messages == INT64_MAX
+        # Whether the above holds and an append cannot trigger retention, a flush or indexing.
+        # `direct_writes` requires this.
+        self.takes_all = (
+            self.is_plain
+            and config.retention_bytes < 0
+            and config.flush_messages == INT64_MAX
+            and not config.event_store
+        )
 
     def draft(self, turn: Turn) -> PartitionDraft:
         """Return this partition's draft in `turn`, creating it on first use."""

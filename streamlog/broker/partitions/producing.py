@@ -1,6 +1,7 @@
 """Handle `Produce` requests, which append clients' batches to logs.
 
-entry --> check leadership, validate, deduplicate --> append to the draft --> reply, or park for acks=all
+entry --> check leadership, validate, deduplicate, compare a key's version --> append to the draft
+      --> reply, or park for acks=all
 """
 
 from __future__ import annotations
@@ -9,8 +10,9 @@ from functools import cache, partial
 from typing import TYPE_CHECKING, Any
 
 from streamlog.broker.requests.api import AddPartitions, Produce, Produced
+from streamlog.broker.requests.conditional_batches import CONDITIONAL
 from streamlog.broker.turns.pending import DEFER, Pending, Turn
-from streamlog.errors import InvalidTxnStateError, StreamlogError
+from streamlog.errors import InvalidTxnStateError, StreamlogError, VersionConflictError
 from streamlog.format.batch_header import LOG_APPEND_TIME, TRANSACTIONAL
 
 if TYPE_CHECKING:
@@ -40,6 +42,15 @@ def decide(broker: Broker, turn: Turn, pending: Pending, request: Produce) -> ob
             results.append(Produced(-1, -1, -1, error))
             turn.counts.append(partial(broker.meters_of(name).not_written, error, batch.size_bytes))
             continue
+        if batch.leader_epoch == CONDITIONAL and known is None:
+            rejection = broker.event_stores.rejection(turn, draft, batch)
+            if rejection is not None:
+                results.append(Produced(-1, -1, -1, rejection))
+                # A conflict is final only once the records that caused it cannot be lost in a failover.
+                end_offset = draft.state.log_end_offset
+                if type(rejection) is VersionConflictError and draft.state.high_watermark < end_offset:
+                    waiting.append((partition, end_offset, len(results) - 1))
+                continue
         append_time = batch.max_timestamp if batch.attributes & LOG_APPEND_TIME else -1
         if known is None:
             base_offset = draft.append(turn, batch)

@@ -15,6 +15,7 @@ from streamlog.client import signatures
 from streamlog.client.cluster.brokers import BrokerHandle
 from streamlog.client.cluster.clients import OpenConsumers, OpenProducers
 from streamlog.client.cluster.connectors import HasConnectors
+from streamlog.client.cluster.event_stores import HasEventStores
 from streamlog.client.cluster.inspecting import InspectingMixin
 from streamlog.client.cluster.internals import processing_producer
 from streamlog.client.cluster.listening import ListenerMixin
@@ -65,6 +66,7 @@ class Cluster(
     HasSql,
     HasConnectors,
     HasShareGroups,
+    HasEventStores,
 ):
     """An open cluster, which manages topics and creates producers and consumers.
 

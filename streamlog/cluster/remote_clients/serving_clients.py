@@ -25,6 +25,7 @@ from streamlog.broker.partitions.reading import (
     view_of,
 )
 from streamlog.broker.requests.api import EARLIEST, LATEST, MAX_TIMESTAMP
+from streamlog.config import TopicConfig
 from streamlog.errors import (
     CorruptRecordError,
     FencedLeaderEpochError,
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
     from streamlog.broker.controller.metadata import MetadataLog
     from streamlog.broker.partitions.partition import Partition
     from streamlog.broker.requests.api import CreatePartitions, CreateTopic
+    from streamlog.cluster.cluster import BrokerCluster
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.core.share.share_events import ConfigureShareGroup
     from streamlog.core.share.share_state import ShareSettings
@@ -214,6 +216,16 @@ def check_new_partitions(metadata: MetadataLog, create: CreatePartitions) -> Non
 
     _, image = metadata.copy_image()
     decide_add_partitions(image, create.name, create.total, create.assignments)
+
+
+def check_topic_changes(cluster: BrokerCluster, name: str, changes: dict[str, str | None]) -> None:
+    """Validate a change of a topic's options without performing it."""
+    from streamlog.core.cluster.topic_changes import decide_change_config
+
+    changed = decide_change_config(cluster.metadata.image, name, changes)
+    error = TopicConfig.inherited(cluster.config).contradiction(changed.config)
+    if error is not None:
+        raise error
 
 
 def check_share_options(group_id: str, settings: ShareSettings, event: ConfigureShareGroup) -> None:

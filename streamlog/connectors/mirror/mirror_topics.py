@@ -38,6 +38,7 @@ EXCLUDED_OPTIONS: Final = frozenset(
         "message.timestamp.difference.max.ms",
         "leader.replication.throttled.replicas",  # these refer to the source's broker IDs
         "follower.replication.throttled.replicas",
+        "event.store",  # Kafka has no such option, and the copies have other offsets and so other versions
         "unclean.leader.election.enable",  # the target sets its own durability policy
     }
 )

@@ -43,6 +43,7 @@ from streamlog.errors import (
     InvalidReplicationFactorError,
     InvalidRequestError,
     InvalidTopicError,
+    PolicyViolationError,
     TopicAlreadyExistsError,
     UnknownTopicOrPartitionError,
 )
@@ -54,6 +55,8 @@ TOPIC_NAME_CHARACTERS_MAX: Final = 249
 PARTITIONS_PER_TOPIC_MAX: Final = 200_000
 NOT_GIVEN: Final = -1
 """Kafka's placeholder for the partition count and replication factor when assignments are given."""
+EVENT_STORE: Final = "event.store"
+"""The topic option that makes a topic an event store."""
 
 _TOPIC_NAME = re.compile(r"[a-zA-Z0-9._-]+")
 
@@ -138,7 +141,8 @@ def decide_add_partitions(
     brokers.
 
     Raises UnknownTopicOrPartitionError, InvalidPartitionsError (`total` is not an increase),
-    InvalidRequestError (internal topic), InvalidReplicaAssignmentError or InvalidReplicationFactorError.
+    InvalidRequestError (internal topic), PolicyViolationError (event store), InvalidReplicaAssignmentError or
+    InvalidReplicationFactorError.
 
     Source: Kafka `ReplicationControlManager.createPartitions`.
     """
@@ -146,6 +150,12 @@ def decide_add_partitions(
     if topic.internal:  # Kafka allows this, and then looks for existing groups in the wrong partitions
         raise InvalidRequestError(
             f"cannot add partitions to the internal topic {name!r}: its records are located by the partition count",
+            topic=name,
+        )
+    if is_event_store(topic.config):
+        raise PolicyViolationError(
+            f"cannot add partitions to {name!r}: it is an event store, and most keys would move to a partition "
+            "that does not have their history",
             topic=name,
         )
     current_count = len(topic.partitions)
@@ -203,7 +213,19 @@ def decide_change_config(
 ) -> TopicConfigChanged:
     """Set a topic's overrides, or reset those given as None. `replace` also resets all others."""
     topic = image.topic(name)
-    return TopicConfigChanged(topic.topic_id, name, _changed({} if replace else topic.config, changes))
+    config = _changed({} if replace else topic.config, changes)
+    if is_event_store(topic.config) and not is_event_store(config):
+        raise PolicyViolationError(
+            f"cannot unset {EVENT_STORE} of {name!r}: retention or compaction could then remove events that "
+            "writers rely on; copy the records to another topic instead",
+            topic=name,
+        )
+    return TopicConfigChanged(topic.topic_id, name, config)
+
+
+def is_event_store(config: Mapping[str, str]) -> bool:
+    """Return whether a topic's overrides make it an event store."""
+    return config.get(EVENT_STORE) == "true"
 
 
 def decide_producer_ids(image: ClusterImage) -> tuple[list[MetadataRecord], range]:

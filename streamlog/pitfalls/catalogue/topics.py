@@ -12,6 +12,16 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If the order of a key's records matters, stop the producers until the group's lag is 0.",
     ),
     Pitfall(
+        "event-store-lacks-old-events",
+        "A topic became an event store after some of its records had been deleted, so histories may be incomplete.",
+        "If they matter, copy them from a backup into a new event store.",
+    ),
+    Pitfall(
+        "events-in-wrong-partition",
+        "An event store has records outside their key's partition, where `read` does not see them.",
+        'Write with the default partitioner, "crc32" (Java clients use murmur2), and append those records again.',
+    ),
+    Pitfall(
         "options-ignored-on-kafka",
         '`connect("kafka://...")` was given options that decide what a directory keeps, and the brokers '
         "have other settings.",

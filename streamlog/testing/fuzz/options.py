@@ -34,6 +34,8 @@ class Options(msgspec.Struct, frozen=True):
     """Whether the run includes a group with the consumer protocol (KIP-848)."""
     job_queue: bool = False
     """Whether the run includes a share group (KIP-932)."""
+    event_store: bool = False
+    """Whether the run includes an event store."""
 
 
 def draw(seed: int) -> Options:
@@ -73,6 +75,7 @@ def draw(seed: int) -> Options:
         rng.choice(((1024, 1), (3, 50), (20, 1_000))),
         rng.random() < 0.4,
         seed % 3 == 1,
+        seed % 10 == 9,
     )
 
 

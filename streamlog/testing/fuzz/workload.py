@@ -24,6 +24,7 @@ from streamlog.errors import StreamlogError
 from streamlog.testing.checkers import ImageInvariants
 from streamlog.testing.checks import Checks
 from streamlog.testing.fuzz.consumer_group import SimulatedMember
+from streamlog.testing.fuzz.counters import Counters
 from streamlog.testing.fuzz.faults import Adversary
 from streamlog.testing.fuzz.job_queue import JobQueue
 from streamlog.testing.fuzz.options import Options, deleting, draw
@@ -79,6 +80,7 @@ class Workload:
         self.cluster: Any = None
         self._members: list[SimulatedMember] = []
         self._queue: JobQueue | None = None
+        self._counters: Counters | None = None
         self._deleters: list[Any] = []
         self.last_events: list[str] = []
         self.parts: list[str] = []
@@ -162,6 +164,9 @@ class Workload:
             self._queue = JobQueue(self, topic_config)
             writers += self._queue.spawn_writers()
             tasks += self._queue.spawn_workers()
+        if options.event_store:
+            self._counters = Counters(self, topic_config)
+            writers += self._counters.spawn_writers()
         administrator = self._spawn("administrator", 0, self._administer)
         while (
             simulation.now_ms < SECONDS_MIN * 1_000
@@ -418,6 +423,8 @@ class Workload:
         self.pipeline.verify()
         if self._queue is not None:
             self._queue.verify()
+        if self._counters is not None:
+            self._counters.verify()
         for (topic, number), acked in sorted(self.acked.items()):
             partition = self.cluster.topic(topic)[number]
             start = partition.log_start_offset

@@ -11,16 +11,19 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
+from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.cluster.staleness import reject_recreated_topics
+from streamlog.client.events.reading import records_between
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 
 if TYPE_CHECKING:
     from streamlog import Cluster
+    from streamlog.client.backend import LogBackend
 
 POLL_RECORDS_MAX: Final = 5_000
 RUN_GAP: Final = 20
@@ -140,6 +143,8 @@ class Scanner:
     def scan(self, ranges: Ranges) -> Matches:
         """Return the matches in the ranges."""
         ranges = {number: bounds for number, bounds in ranges.items() if bounds[0] < bounds[1]}
+        if self._filter.key is not None and self._is_event_store():
+            return self._look_up(self._filter.key, ranges)
         matches: Matches = {number: [] for number in ranges}
         if self._filter.where:
             for numbers, start, end in _aligned(ranges):
@@ -164,6 +169,23 @@ class Scanner:
                 if self._filter.where
                 else found
             )
+        return matches
+
+    def _is_event_store(self) -> bool:
+        return not is_remote(self._cluster) and bool(
+            backend_of(self._cluster).topic_config(self._topic).event_store
+        )
+
+    def _look_up(self, key: bytes, ranges: Ranges) -> Matches:
+        """Find a key's records in the index of an event store."""
+        since, until = self._filter.period or (-math.inf, math.inf)
+        backend, matches = cast("LogBackend", backend_of(self._cluster)), {}
+        for number, (start, end) in ranges.items():
+            self._check_cancelled()
+            records = records_between(backend, self._topic, number, key, start, end)
+            matches[number] = [
+                (record.offset, record.timestamp) for record in records if since <= record.timestamp < until
+            ]
         return matches
 
     def fetch(self, number: int, offsets: Sequence[int]) -> Iterator[Record]:

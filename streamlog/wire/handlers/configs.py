@@ -12,7 +12,11 @@ from typing import TYPE_CHECKING, Final
 
 from streamlog.broker.requests.coordinator_api import share_events
 from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS, alter_config
-from streamlog.cluster.remote_clients.serving_clients import check_name, check_share_options
+from streamlog.cluster.remote_clients.serving_clients import (
+    check_name,
+    check_share_options,
+    check_topic_changes,
+)
 from streamlog.cluster.share_groups import group_names
 from streamlog.config import ClusterConfig, Option, TopicConfig
 from streamlog.config.cluster_config import TOPIC_DEFAULTS
@@ -166,8 +170,11 @@ def topic_entries(cluster: BrokerCluster, name: str) -> list[Message]:
     for option in TopicConfig.options():
         dotted = option.dotted
         given = [_synonym(dotted, values.get(dotted), DYNAMIC_TOPIC_CONFIG)] if dotted in own else []
-        synonyms = [*given, *of_brokers(names[TOPIC_DEFAULTS[option.name]])]
-        entries.append(_entry(option, values.get(dotted), synonyms))
+        inherited = of_brokers(names[TOPIC_DEFAULTS[option.name]]) if option.name in TOPIC_DEFAULTS else []
+        if (
+            given or option.name in TOPIC_DEFAULTS
+        ):  # an option that Kafka lacks is listed only where it is set
+            entries.append(_entry(option, values.get(dotted), [*given, *inherited]))
     known = {reported.dotted for reported in TOPIC_OPTIONS}
     others = [ReportedOption(dotted) for dotted in TopicConfig.without_effect(own) if dotted not in known]
     for reported in (*TOPIC_OPTIONS, *others):
@@ -342,10 +349,7 @@ def _alter(
         if not validate_only:
             cluster.alter_topic(name, stored_changes)
             return
-        after = {option: text for option, text in {**own, **stored_changes}.items() if text is not None}
-        error = TopicConfig.inherited(cluster.config).contradiction(after)
-        if error is not None:
-            raise error
+        check_topic_changes(cluster, name, stored_changes)
     elif kind == BROKER:
         broker_id = _broker_id(name)
         changes = changes_of(

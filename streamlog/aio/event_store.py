@@ -1,0 +1,73 @@
+"""The asyncio version of `EventStore`, which runs each call in a worker thread."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Generic
+from weakref import WeakKeyDictionary
+
+from typing_extensions import TypeVar
+
+from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
+
+if TYPE_CHECKING:
+    from streamlog.config.durations import Seconds
+    from streamlog.client.events import event_store
+    from streamlog.record import Record
+
+K = TypeVar("K", default=Any)
+V = TypeVar("V", default=Any)
+ResultT = TypeVar("ResultT")
+
+_appending: Final[WeakKeyDictionary[Workers, asyncio.Semaphore]] = WeakKeyDictionary()
+"""The limit on each cluster's appends. They may wait for a transaction, which needs a thread of the same pool to end."""
+
+
+class EventStore(Generic[K, V]):
+    """The asyncio version of `streamlog.EventStore`, with the same arguments and errors.
+
+    Get one with `await cluster.event_store(...)`.
+
+    Attributes:
+        name: The topic name.
+    """
+
+    def __init__(self, workers: Workers, blocking: event_store.EventStore[K, V]) -> None:
+        self.name = blocking.name
+        self._workers, self._blocking = workers, blocking
+        self._appending = _appending.setdefault(workers, asyncio.Semaphore(WAITING_THREADS_MAX // 2))
+
+    def __repr__(self) -> str:
+        return f"<aio {repr(self._blocking)[1:]}"
+
+    async def read(
+        self, key: K, *, after: int = 0, timeout: Seconds | None = None
+    ) -> event_store.History[K, V]:
+        """Read a key's events, oldest first, and its current `version`."""
+        return await self._call(partial(self._blocking.read, key, after=after, timeout=timeout))
+
+    async def last(self, key: K, *, timeout: Seconds | None = None) -> Record[K, V] | None:
+        """Read a key's latest event, or return `None` if it has none."""
+        return await self._call(partial(self._blocking.last, key, timeout=timeout))
+
+    async def append(
+        self,
+        key: K,
+        events: Iterable[V | Record[Any, V]],
+        *,
+        expected: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> int:
+        """Store all of the events or none, and return the key's new version.
+
+        If the task is cancelled, the events may still be stored.
+        """
+        async with self._appending:
+            return await self._call(
+                partial(self._blocking.append, key, events, expected=expected, timeout=timeout)
+            )
+
+    async def _call(self, call: Callable[[], ResultT]) -> ResultT:
+        return await self._workers.submit(call, waits=True)

@@ -1,0 +1,64 @@
+"""The `event_store` method of `Cluster`. Its implementation builds on this package, so it is imported by name."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from streamlog.client import signatures
+from streamlog.client.signatures import typed_as
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from streamlog.client.events.event_store import EventStore
+
+OPENING: Final = "streamlog.client.events.opening"
+
+
+class HasEventStores:
+    """The `event_store` method of `Cluster`."""
+
+    _check_open: Callable[[], None]
+
+    @typed_as(signatures.event_store)
+    def event_store(
+        self,
+        name: str,
+        *,
+        key: Any = None,
+        value: Any = None,
+        partitions: int | None = None,
+        replication_factor: int | None = None,
+        config: Mapping[str, Any] | None = None,
+        **options: Any,
+    ) -> EventStore:
+        """Return an event store: a topic whose records are read by key, and appended if the key has not changed.
+
+        The topic is created if necessary. An existing topic becomes an event store, and this call waits until
+        its records are indexed. From then on the topic keeps every record, and its partition count is fixed.
+
+        Args:
+            name: The topic name.
+            key: The serde of the keys: a name such as `"str"`, or a `Serde`. By default, keys are bytes.
+            value: The serde of the events, such as `"json"` or `serde.json(Deposit)`. By default, they are bytes.
+            partitions: The number of partitions. Defaults to the cluster's `num_partitions`.
+            replication_factor: The number of replicas. Defaults to the cluster's `default_replication_factor`.
+            config: Topic options under Kafka's names.
+            **options: Topic options as keywords, such as `min_insync_replicas=2`.
+
+        Returns:
+            The event store.
+
+        Raises:
+            ConfigError: A serde or an option is invalid, or the topic sets a retention limit or is compacted.
+            TopicAlreadyExistsError: The topic does not match the arguments, as with `create_topic(exist_ok=True)`.
+            ReadOnlyError: The cluster is read-only, and the topic is not an event store yet.
+            UnsupportedOperationError: The cluster is Apache Kafka.
+        """
+        from importlib import import_module
+
+        self._check_open()
+        store: EventStore = import_module(OPENING).open_event_store(
+            self, name, key, value, partitions, replication_factor, config, options
+        )
+        return store

@@ -1,0 +1,312 @@
+"""The `EventStore` class, and the `History` that its reads return."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Any, Final, Generic, cast
+
+from msgspec.structs import replace
+from typing_extensions import TypeVar
+
+from streamlog.broker.requests.conditional_batches import VERSION_MAX, conditional, version_after
+from streamlog.client import serde
+from streamlog.client.cluster.internals import backend_of, check_open, component_of
+from streamlog.client.events.appending import Appender
+from streamlog.client.events.reading import read_key
+from streamlog.client.producing.checks import check_headers
+from streamlog.client.producing.partitioner import Crc32Partitioner
+from streamlog.client.record_serdes import bound_deserializer, record_deserializer, record_serializer
+from streamlog.client.retrying import DEFAULT_TIMEOUT_MS
+from streamlog.client.timeouts import milliseconds
+from streamlog.config import ProducerConfig
+from streamlog.config.durations import AWARE_DATETIME, timestamp_ms
+from streamlog.core.cluster.topic_changes import is_event_store
+from streamlog.errors import (
+    ConfigError,
+    DeserializationError,
+    IllegalStateError,
+    InvalidTimestampError,
+    RecordTooLargeError,
+    SerializationError,
+    VersionConflictError,
+)
+from streamlog.format.batch import seal_columnar
+from streamlog.record import NO_TIMESTAMP, Headers, Record
+
+if TYPE_CHECKING:
+    from streamlog.config.durations import Seconds
+    from streamlog.client.backend import LogBackend
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.core.replica.replica import ReplicaState
+    from streamlog.format.batch import Batch
+    from streamlog.storage.key_reading import KeyReader
+
+K = TypeVar("K", default=Any)
+V = TypeVar("V", default=Any)
+_SINGLE_EVENTS: Final = (str, bytes, bytearray, memoryview, Mapping)
+"""Iterable types that the caller meant as one event."""
+
+
+def partition_of(key: bytes, partitions: int) -> int:
+    """Return the partition of a key's events, which is the one that producers choose by default."""
+    return Crc32Partitioner.hash(key) % partitions
+
+
+class History(list[Record[K, V]]):
+    """The events of one key as a list of records, oldest first.
+
+    Attributes:
+        version: The key's version when it was read. Pass it to `append` as `expected`.
+    """
+
+    version: int = 0
+
+
+class EventStore(Generic[K, V]):
+    """A topic whose records are read by key, and appended only if the key has not changed.
+
+    Get one from `Cluster.event_store`. It is thread-safe, and needs no closing.
+
+    A key's **version** is 0 while it has no events, and then the offset of its last event plus 1. It grows with
+    each append, but is not a count of events.
+
+    Attributes:
+        name: The topic name.
+
+    Example:
+        ```python
+        accounts = cluster.event_store("accounts", key="str", value="json")
+        history = accounts.read("alice")
+        if sum(event.value["cents"] for event in history) >= 70:
+            accounts.append("alice", [{"cents": -70}], expected=history.version)
+        ```
+    """
+
+    def __init__(self, cluster: Cluster, name: str, key: object, value: object) -> None:
+        self.name = name
+        self._cluster, self._backend = cluster, cast("LogBackend", backend_of(cluster))
+        self._serialize = _serializer(cluster, name, key, value)
+        self._key_of = record_deserializer(bound_deserializer(key, "key", cluster), "key")
+        self._value_of = record_deserializer(bound_deserializer(value, "value", cluster), "value")
+
+    def __repr__(self) -> str:
+        return f"<EventStore {self.name!r}>"
+
+    def read(self, key: K, *, after: int = 0, timeout: Seconds | None = None) -> History[K, V]:
+        """Read a key's events, including those of every append that has returned in any process.
+
+        Args:
+            key: The key.
+            after: A version, such as that of a snapshot. Only later events are returned.
+            timeout: The maximum time to wait for a leader, in seconds. Defaults to 60.
+
+        Returns:
+            The events, oldest first, and the key's current `version`.
+
+        Raises:
+            SerializationError: The key is `None` or cannot be serialized.
+            DeserializationError: An event cannot be deserialized.
+        """
+        _check_version("after", after)
+        data, number = self._locate(key)
+
+        def read(reader: KeyReader, view: ReplicaState) -> tuple[list[Record], Record | None]:
+            records, _ = reader.read(data, max(after, view.log_start_offset), view.high_watermark)
+            return records, records[-1] if records else _last(data, reader, view) if after else None
+
+        timeout_ms = milliseconds("read", timeout, DEFAULT_TIMEOUT_MS)
+        records, last = read_key(self._backend, self.name, number, data, read, timeout_ms)
+        history: History[K, V] = History(self._deserialized(records))
+        history.version = version_after(last)
+        return history
+
+    def last(self, key: K, *, timeout: Seconds | None = None) -> Record[K, V] | None:
+        """Read a key's latest event.
+
+        Args:
+            key: The key.
+            timeout: The maximum time to wait for a leader, in seconds. Defaults to 60.
+
+        Returns:
+            The event, or `None` if the key has none. The key's version is the event's offset plus 1.
+
+        Raises:
+            SerializationError: The key is `None` or cannot be serialized.
+            DeserializationError: The event cannot be deserialized.
+        """
+        last = self._last_record(*self._locate(key), milliseconds("last", timeout, DEFAULT_TIMEOUT_MS))
+        return None if last is None else self._deserialized([last])[0]
+
+    def append(
+        self,
+        key: K,
+        events: Iterable[V | Record[Any, V]],
+        *,
+        expected: int | None = None,
+        timeout: Seconds | None = None,
+    ) -> int:
+        """Store all of the events or none, and block until they are as durable as the cluster makes them.
+
+        If an open transaction has written to the key, wait for it to end first.
+
+        Args:
+            key: The key of all the events.
+            events: The values. To give an event headers or a timestamp, pass `Record(value=..., headers=...)`.
+            expected: The version that the key must have, which is 0 for a new key. By default, any will do.
+            timeout: The maximum time to wait, in seconds. Defaults to 60.
+
+        Returns:
+            The key's new version.
+
+        Raises:
+            VersionConflictError: The key's version is not `expected`, so nothing was stored. Read it again.
+            SerializationError: The key or an event cannot be serialized.
+            RecordTooLargeError: Together, the events exceed the topic's `max.message.bytes`.
+            ReadOnlyError: The cluster was opened with `mode="r"`.
+            StreamlogTimeoutError: The append did not complete in time. If the error's `indefinite` is true,
+                the events may still be stored.
+        """
+        if expected is not None:
+            _check_version("expected", expected)
+        timeout_ms = milliseconds("append", timeout, DEFAULT_TIMEOUT_MS)
+        self._backend.check_may_write("appending events")
+        data, number = self._locate(key)
+        batch = self._batch(key, data, events)
+        if batch is None:
+            actual = version_after(self._last_record(data, number, timeout_ms))
+            if expected is not None and actual != expected:
+                raise self._conflict(key, expected, actual)
+            return actual
+        appender = component_of(self._cluster, Appender, Appender)
+        try:
+            offset = appender.append(self.name, number, conditional(batch, expected), timeout_ms)
+        except VersionConflictError as error:
+            raise self._conflict(key, expected, error.actual) from None
+        except RecordTooLargeError as error:
+            raise RecordTooLargeError(
+                f"the events of one append to {self.name!r} take {error.size_bytes} bytes, more than the topic's "
+                f"max.message.bytes={error.allowed_bytes}; append fewer at a time, or raise that option",
+                **error.facts,
+            ) from None
+        return offset + batch.record_count
+
+    def _locate(self, key: K) -> tuple[bytes, int]:
+        """Return a key as bytes, and its partition."""
+        check_open(self._cluster)
+        topic = self._backend.topic(self.name)
+        if not is_event_store(topic.config):
+            raise IllegalStateError(
+                f"topic {self.name!r} was deleted and recreated as a plain topic; call event_store() again",
+                topic=self.name,
+            )
+        data = self._serialize(key, None, ())[0]
+        if data is None:
+            raise SerializationError(f"the key of an event in {self.name!r} cannot be None", topic=self.name)
+        return data, partition_of(data, len(topic.partitions))
+
+    def _last_record(self, data: bytes, number: int, timeout_ms: int) -> Record | None:
+        return read_key(self._backend, self.name, number, data, partial(_last, data), timeout_ms)
+
+    def _batch(self, key: K, data: bytes, events: Iterable[V | Record[Any, V]]) -> Batch | None:
+        """Encode the events as one batch, which makes them atomic. Return None if there are none."""
+        if type(events) is not list and (
+            isinstance(events, _SINGLE_EVENTS) or not isinstance(events, Iterable)
+        ):
+            raise SerializationError(
+                f"append() expects a list of events, not {type(events).__name__} {events!r:.80}; to append one "
+                "event, put it in a list",
+                topic=self.name,
+            )
+        now_ms = self._backend.runtime.clock.wall_ms()
+        values, headers, timestamps = [], [], []
+        for event in events:
+            if isinstance(event, Record):
+                _, value, own_headers = self._serialize(key, event.value, check_headers(event.headers))
+                timestamps.append(_checked_timestamp(event.timestamp, now_ms))
+            else:
+                _, value, own_headers = self._serialize(key, event, ())
+                timestamps.append(now_ms)
+            values.append(value)
+            headers.append(own_headers)
+        if not values:
+            return None
+        keys = [data] * len(values)
+        return seal_columnar(keys, values, headers=headers if any(headers) else None, timestamps=timestamps)
+
+    def _deserialized(self, records: list[Record]) -> list[Record]:
+        key_of, value_of = self._key_of, self._value_of
+        if not records or (key_of is None and value_of is None):
+            return records
+        record, events = records[0], []
+        try:
+            key = record.key if key_of is None else key_of(record)
+            for record in records:
+                events.append(replace(record, key=key, value=value_of(record) if value_of else record.value))
+        except DeserializationError as error:
+            where = {"topic": self.name, "partition": record.partition, "offset": record.offset}
+            raise DeserializationError(
+                f"cannot read the event at {self.name}-{record.partition}@{record.offset}: {error}",
+                **{**error.facts, **where, "record": record},
+            ) from error.__cause__
+        return events
+
+    def _conflict(self, key: K, expected: int | None, actual: int) -> VersionConflictError:
+        return VersionConflictError(
+            f"key {key!r:.80} of {self.name!r} has version {actual}, not the expected {expected}, so nothing was "
+            "appended; read it again and retry",
+            topic=self.name,
+            key=key,
+            expected=expected,
+            actual=actual,
+        )
+
+
+def _last(key: bytes, reader: KeyReader, view: ReplicaState) -> Record | None:
+    return reader.last(key, view.log_start_offset, view.last_stable_offset, view.high_watermark)[0]
+
+
+def _serializer(
+    cluster: Cluster, topic: str, key: object, value: object
+) -> Callable[[Any, Any, Headers], tuple[bytes | None, bytes | None, Headers]]:
+    """Return the function that serializes an event's key, value and headers. Raises ConfigError."""
+    for option, spec in (("key", key), ("value", value)):
+        if spec is not None and not isinstance(spec, (str, serde.Serde)):
+            raise ConfigError(
+                f"invalid {option}={spec!r:.80}: an event store both writes and reads, so it needs a name such as "
+                '"json", or a Serde such as serde.json(YourClass) or serde.Serde(serialize, deserialize)',
+                option=option,
+                value=spec,
+            )
+    key_bytes = serde.resolve_serializer(key, "key") or partial(serde.to_bytes, option="key")
+    value_bytes = serde.resolve_serializer(value, "value") or partial(serde.to_bytes, option="value")
+    config = ProducerConfig.from_options({"key_serializer": key, "value_serializer": value})
+    with_schemas = record_serializer(config, cluster)
+    if with_schemas is None:
+        return lambda key, value, headers: (key_bytes(key), value_bytes(value), headers)
+
+    def serialize(key: Any, value: Any, headers: Headers) -> tuple[bytes | None, bytes | None, Headers]:
+        key, value, headers = with_schemas(topic, key, value, headers)
+        return serde.to_bytes(key, "key"), serde.to_bytes(value, "value"), tuple(headers or ())
+
+    return serialize
+
+
+def _check_version(argument: str, version: object) -> None:
+    if type(version) is not int or not 0 <= version <= VERSION_MAX:
+        raise ConfigError(
+            f"invalid {argument}={version!r:.80}: expected a version, such as history.version, or 0 for a key "
+            "without events",
+            option=argument,
+            value=version,
+        )
+
+
+def _checked_timestamp(timestamp: object, now_ms: int) -> int:
+    checked = timestamp_ms(timestamp)
+    if type(checked) is not int or checked < NO_TIMESTAMP:
+        raise InvalidTimestampError(
+            f"invalid timestamp={timestamp!r:.80}: expected milliseconds since the epoch, or {AWARE_DATETIME}",
+            timestamp=timestamp,
+        )
+    return now_ms if checked == NO_TIMESTAMP else checked

@@ -1,0 +1,104 @@
+"""Create an event store, or turn an existing topic into one."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from streamlog import pitfalls
+from streamlog.client.cluster.declarations import check_declaration
+from streamlog.client.cluster.internals import backend_of, is_remote
+from streamlog.client.cluster.options import topic_overrides
+from streamlog.client.events.event_store import EventStore, partition_of
+from streamlog.client.events.reading import index_progress
+from streamlog.client.retrying import TRANSIENT_ERRORS
+from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
+from streamlog.errors import ConfigError, StreamlogError, TopicAlreadyExistsError, UnsupportedOperationError
+from streamlog.errors.wording import plural
+
+if TYPE_CHECKING:
+    from streamlog.client.backend import LogBackend
+    from streamlog.client.cluster.cluster import Cluster
+
+INDEX_POLL_MS: Final = 5
+INDEX_STALLED_MS: Final = 5_000
+"""How long to wait for an index that does not grow. Reads are correct without it, only slower."""
+
+
+def open_event_store(
+    cluster: Cluster,
+    name: str,
+    key: object,
+    value: object,
+    partitions: int | None,
+    replication_factor: int | None,
+    config: Mapping[str, Any] | None,
+    options: Mapping[str, Any],
+) -> EventStore[Any, Any]:
+    """Implement `Cluster.event_store`."""
+    if is_remote(cluster):
+        raise UnsupportedOperationError(
+            "event_store() is not available on Apache Kafka, whose brokers can neither read a single key nor "
+            "append conditionally (KAFKA-2260); use streamlog.open(path), and streamlog.mirror() to copy the "
+            "events to Kafka",
+            topic=name,
+        )
+    store: EventStore[Any, Any] = EventStore(cluster, name, key, value)  # first, to reject invalid serdes
+    backend = cast("LogBackend", backend_of(cluster))
+    overrides = {**topic_overrides(config), **topic_overrides(options)}
+    if overrides.pop(EVENT_STORE, "true") != "true":
+        raise ConfigError("event_store() cannot be used with event.store=false", option="event_store")
+    if validate_topic_name(name) not in backend.topics and not backend.directory.read_only:
+        with suppress(TopicAlreadyExistsError):
+            cluster.create_topic(name, partitions, replication_factor, {**overrides, EVENT_STORE: "true"})
+    check_declaration(cluster, name, partitions, replication_factor, overrides)
+    is_converted = not is_event_store(backend.topic(name).config)
+    if is_converted:
+        backend.check_may_write(f"turning topic {name!r} into an event store")
+        backend.alter_topic(name, {EVENT_STORE: "true"})
+    if not backend.directory.read_only:
+        _await_index(backend, name, is_started=is_converted)
+    _warn_of_missing_events(backend, name, is_converted=is_converted)
+    return store
+
+
+def _await_index(backend: LogBackend, name: str, *, is_started: bool) -> None:
+    """Wait until the leaders have indexed the existing records. An earlier process may have left that unfinished."""
+    clock = backend.runtime.clock
+    for number in range(len(backend.topic(name).partitions)):
+        with suppress(*TRANSIENT_ERRORS):
+            indexed, end_offset = index_progress(backend, name, number)
+            if indexed < end_offset and not is_started:
+                backend.alter_topic(name, {EVENT_STORE: "true"})
+                is_started = True
+            deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
+            while indexed < end_offset and clock.monotonic_ms() < deadline_ms:
+                backend.runtime.waiter().wait(INDEX_POLL_MS)
+                before, indexed = indexed, index_progress(backend, name, number)[0]
+                if indexed > before:
+                    deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
+
+
+def _warn_of_missing_events(backend: LogBackend, name: str, *, is_converted: bool) -> None:
+    """Check for deleted records, and sample each partition's first and last batch for keys of other partitions."""
+    count, deleted, misplaced = len(backend.topic(name).partitions), 0, set[bytes]()
+    for number in range(count):
+        with suppress(StreamlogError):  # a read of the partition reports it
+            partition = backend.partition(name, number)
+            reader, view = backend.leader_of(partition).reader, partition.view
+            if view is None:
+                continue
+            deleted += view.log_start_offset
+            for offset in (view.log_start_offset, max(view.log_start_offset, view.high_watermark - 1)):
+                for batch in reader.read(partition, offset, 1)[1]:
+                    keys = () if batch.is_control else batch.columns(frozenset({"key"})).keys
+                    misplaced.update(
+                        key for key in keys if key is not None and partition_of(key, count) != number
+                    )
+    if deleted and is_converted:
+        message = f"it had lost {plural(deleted, 'offset')} to deletion before it became an event store"
+        pitfalls.warn("event-store-lacks-old-events", f"topic {name!r}", message, count=0)
+    if misplaced:
+        message = f"some records are not in their key's partition, such as those of {min(misplaced)[:40]!r}"
+        pitfalls.warn("events-in-wrong-partition", f"topic {name!r}", message, count=0)

@@ -1,0 +1,107 @@
+"""Read one key of an event store from its leader's replica, in any process.
+
+A read stops at the high watermark, and must include every append that has returned. The leader's log has all of
+those, but the high watermark can be too low: that of a new leader, and the stored one that a read-only cluster
+sees. A read then waits until the key's records that were already in the log are below it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from streamlog.broker.partitions.reading import corrupt_at
+from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
+from streamlog.core.replica.leadership import is_readable
+from streamlog.errors import ClosedError, CorruptRecordError, OffsetNotAvailableError
+from streamlog.storage.key_reading import KeyReader
+from streamlog.storage.log import indexed_end
+
+if TYPE_CHECKING:
+    from streamlog.broker.partitions.partition import Partition
+    from streamlog.client.backend import LogBackend
+    from streamlog.core.replica.replica import ReplicaState
+    from streamlog.record import Record
+
+ResultT = TypeVar("ResultT")
+PAUSE_MS_MAX: Final = 32
+_RETRIED: Final = (*TRANSIENT_ERRORS, ClosedError)  # a broker's store closes when the broker stops
+
+
+def read_key(
+    backend: LogBackend,
+    topic: str,
+    number: int,
+    key: bytes,
+    read: Callable[[KeyReader, ReplicaState], ResultT],
+    timeout_ms: int = DEFAULT_TIMEOUT_MS,
+) -> ResultT:
+    """Call `read` with a view that has every acknowledged record of a key, retrying during a failover."""
+    end_offset: int | None = None
+    has_owner, deadline_ms, pause_ms = True, 0, 1
+    while True:
+        try:
+            partition = backend.partition(topic, number)
+            view, snapshot = backend.leader_of(partition).reader.open(partition)
+            with snapshot:
+                reader = KeyReader(snapshot, partition.log_id, topic, number)
+                if end_offset is None:
+                    end_offset = view.log_end_offset
+                if (
+                    view.high_watermark < end_offset
+                    and has_owner
+                    and _may_lag(backend, partition, view)
+                    and reader.read(key, view.high_watermark, end_offset)[0]
+                ):
+                    raise OffsetNotAvailableError(
+                        f"the latest events of the key in {partition.name} are not known to be replicated",
+                        topic=topic,
+                        partition=number,
+                    )
+                return read(reader, view)
+        except CorruptRecordError as error:
+            raise corrupt_at(topic, number, None, error) from error
+        except _RETRIED:
+            backend.check_usable()
+            now_ms = backend.runtime.clock.monotonic_ms()
+            deadline_ms = deadline_ms or now_ms + timeout_ms
+            if now_ms >= deadline_ms:
+                raise
+        backend.runtime.waiter().wait(pause_ms)
+        pause_ms = min(2 * pause_ms, PAUSE_MS_MAX)
+        has_owner = _has_owner(backend)
+
+
+def _may_lag(backend: LogBackend, partition: Partition, view: ReplicaState) -> bool:
+    """Return whether acknowledged records may be above a view's high watermark."""
+    if backend.directory.read_only:
+        return True
+    leadership = partition.leadership
+    if leadership is None:
+        return not partition.has_one_replica  # a replica whose role is changing
+    return not is_readable(leadership, view)
+
+
+def _has_owner(backend: Any) -> bool:
+    """Return whether the high watermark can advance. If it cannot, a read-only cluster computes it."""
+    return not backend.directory.read_only or backend.owner_incarnation() is not None
+
+
+def records_between(
+    backend: LogBackend, topic: str, number: int, key: bytes, start_offset: int, end_offset: int
+) -> list[Record]:
+    """Return a key's committed records in a range of any partition, as bytes."""
+
+    def read(reader: KeyReader, view: ReplicaState) -> list[Record]:
+        start, end = max(start_offset, view.log_start_offset), min(end_offset, view.high_watermark)
+        return reader.read(key, start, end)[0]
+
+    return read_key(backend, topic, number, key, read)
+
+
+def index_progress(backend: LogBackend, topic: str, number: int) -> tuple[int, int]:
+    """Return the indexed end and the log end offset of a partition. Raises one of TRANSIENT_ERRORS."""
+    partition = backend.partition(topic, number)
+    view, snapshot = backend.leader_of(partition).reader.open(partition)
+    with snapshot:
+        return indexed_end(snapshot, partition.log_id), view.log_end_offset
