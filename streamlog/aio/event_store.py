@@ -13,8 +13,8 @@ from typing_extensions import TypeVar
 from streamlog.aio.waiting import WAITING_THREADS_MAX, Workers
 
 if TYPE_CHECKING:
-    from streamlog.config.durations import Seconds
     from streamlog.client.events import event_store
+    from streamlog.config.durations import Seconds
     from streamlog.record import Record
 
 K = TypeVar("K", default=Any)

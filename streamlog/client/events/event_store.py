@@ -35,9 +35,9 @@ from streamlog.format.batch import seal_columnar
 from streamlog.record import NO_TIMESTAMP, Headers, Record
 
 if TYPE_CHECKING:
-    from streamlog.config.durations import Seconds
     from streamlog.client.backend import LogBackend
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.config.durations import Seconds
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.format.batch import Batch
     from streamlog.storage.key_reading import KeyReader
