@@ -46,8 +46,9 @@ if _TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.client.events.event_store import EventStore, History
     from streamlog.client.groups.consumer_group import ConsumerGroup
+    from streamlog.client.groups.error_policy import Reject, Retry
     from streamlog.client.producing.producer import Producer
-    from streamlog.client.queues.job import Job, QueueStatus
+    from streamlog.client.queues.job import Job, QueueStatus, ScheduledJob
     from streamlog.client.queues.share_consumer import ShareConsumer
     from streamlog.client.queues.share_group import ShareGroup
     from streamlog.client.report import Report
@@ -93,7 +94,10 @@ __all__ = [
     "QueueStatus",
     "Record",
     "RecordMetadata",
+    "Reject",
     "Report",
+    "Retry",
+    "ScheduledJob",
     "ShareConsumer",
     "ShareGroup",
     "StateStore",
@@ -141,7 +145,10 @@ _LAZY_IMPORTS = {
     "Partition": "streamlog.client.cluster.topic",
     "Producer": "streamlog.client.producing.producer",
     "QueueStatus": "streamlog.client.queues.job",
+    "Reject": "streamlog.client.groups.error_policy",
     "Report": "streamlog.client.report",
+    "Retry": "streamlog.client.groups.error_policy",
+    "ScheduledJob": "streamlog.client.queues.job",
     "ShareConsumer": "streamlog.client.queues.share_consumer",
     "ShareGroup": "streamlog.client.queues.share_group",
     "StateStore": "streamlog.client.state_store",

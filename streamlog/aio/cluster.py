@@ -464,6 +464,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
         on_error: str | Callable[[Record, Exception], Any] = "raise",
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
+        max_backoff: float | str | timedelta | None = None,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
         key_serializer: Any = None,
@@ -489,7 +490,8 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             retries: How many more times to call the handler for a record after it raises an exception. The
                 worker waits meanwhile, so records stay in order.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
-                It doubles with each retry, up to one minute.
+                It doubles with each retry, up to `max_backoff`.
+            max_backoff: The longest delay. Defaults to one minute.
             dead_letters: A topic for the records that still fail; see `ConsumerGroup.run()`.
             stop_at_end: Whether to return once all records that existed at the start are processed.
             key_serializer: The serializer for the keys of the output, including an input key that is kept.
@@ -511,7 +513,7 @@ class Cluster(AsyncCluster, NeedsAsyncWith, SuggestsNames):
             to,
             exactly_once,
             workers,
-            ErrorPolicy(in_loop(on_error), retries, backoff, dead_letters),
+            ErrorPolicy(in_loop(on_error), retries, backoff, dead_letters, max_backoff),
             producer,
             options,
         )

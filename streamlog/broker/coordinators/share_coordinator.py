@@ -11,12 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
 
+from streamlog import pitfalls
 from streamlog.broker.coordinators.coordinator import Coordinator
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.broker.turns.pending import wait_until_processed
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.core.share.share_events import DropTopic, ShareFetch
-from streamlog.core.share.share_machine import ShareMachine
+from streamlog.core.share.share_machine import ShareChange, ShareMachine
 from streamlog.core.share.share_records import decode_key
 from streamlog.runtime.limited_log import LimitedLog
 
@@ -64,8 +65,8 @@ class ShareCoordinator(Coordinator):
     ) -> None:
         super().stage(turn, staged, decision, requester)
         for change in decision.changes:
-            if change.warnings:
-                self._broker.after_turn(turn, partial(self._warn, staged.hosted.name, change.warnings))
+            if change.warnings or change.losses:
+                self._broker.after_turn(turn, partial(self._warn, staged.hosted.name, change))
 
     def forget_topic(self, topic: str) -> None:
         self.load_all()
@@ -86,7 +87,9 @@ class ShareCoordinator(Coordinator):
         if hosted.machine.is_vacant:
             self.drop(hosted)
 
-    def _warn(self, group_id: str, warnings: list[tuple[str, str]]) -> None:
+    def _warn(self, group_id: str, change: ShareChange) -> None:
+        for loss in change.losses:
+            pitfalls.warn(loss.name, f"share group {group_id!r}", loss.message, count=loss.count)
         log = LimitedLog("streamlog.consumer", f"share group {group_id!r}", self._broker.clock)
-        for kind, text in warnings:
+        for kind, text in change.warnings:
             self._logs.setdefault(group_id, log).warn(kind, "%s", text)

@@ -475,6 +475,7 @@ class Cluster(
         on_error: str | Callable[[Record, Exception], Any] = "raise",
         retries: int = 0,
         backoff: float | str | timedelta = BACKOFF,
+        max_backoff: float | str | timedelta | None = None,
         dead_letters: str | None = None,
         stop_at_end: bool = False,
         key_serializer: Any = None,
@@ -503,7 +504,8 @@ class Cluster(
             retries: How many more times to call the handler for a record after it raises an exception. The
                 worker waits meanwhile, so records stay in order.
             backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `"2s"`.
-                It doubles with each retry, up to one minute.
+                It doubles with each retry, up to `max_backoff`.
+            max_backoff: The longest delay. Defaults to one minute.
             dead_letters: A topic for the records that still fail, as in `ConsumerGroup.run`. A dead letter is
                 committed together with the offset of its record.
             stop_at_end: Return after processing the records that existed at the start.
@@ -530,7 +532,7 @@ class Cluster(
         options.update(
             stop_at_end=stop_at_end, key_serializer=key_serializer, value_serializer=value_serializer
         )
-        policy = ErrorPolicy(on_error, retries, backoff, dead_letters)
+        policy = ErrorPolicy(on_error, retries, backoff, dead_letters, max_backoff)
         run = self._process_run(group, handler, to, exactly_once, workers, policy, producer, options)
         return execute_run(group, run)
 
