@@ -101,22 +101,21 @@ class EventStores:
         """Index one slice, if one is due."""
         if not self._backlog or turn.now_ms < self._next_slice_ms:
             return
+        # Dequeue it now, so that a full disk does not fail every tick. Its next write would schedule it again.
         key = next(iter(self._backlog))
+        del self._backlog[key]
         try:
             partition = self._broker.partition(*key)
-            has_batches = partition.config.event_store and partition.state.log_end_offset
-            if has_batches:
-                self._broker.transaction(turn)
+            if not (partition.config.event_store and partition.state.log_end_offset):
+                return
+            self._broker.transaction(turn)
         except StreamlogError:
-            has_batches = False  # it was deleted or the store is full; the next write schedules it again
+            return  # it was deleted or moved, or the store is full
+        self.index(turn, partition.draft(turn))  # this queues it again at the end, unless it is complete
+        turn.effects.append(self._pause)
 
-        def dequeue() -> None:
-            self._backlog.pop(key, None)
-            self._next_slice_ms = self._broker.clock.monotonic_ms() + SLICE_PAUSE_MS
-
-        turn.effects.append(dequeue)
-        if has_batches:
-            self.index(turn, partition.draft(turn))  # this queues it again at the end, unless it is complete
+    def _pause(self) -> None:
+        self._next_slice_ms = self._broker.clock.monotonic_ms() + SLICE_PAUSE_MS
 
     def _rebuild(self, turn: Turn, pending: Pending, request: RebuildKeyIndex) -> None:
         partition = request.partition
