@@ -10,8 +10,6 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
-from streamlog.schemas.instances import fields_of_instance, has_fields
-
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -74,6 +72,13 @@ def _is_equal(wanted: Any, value: Any) -> bool:
         return wanted.keys() == value.keys() and all(_is_equal(wanted[name], value[name]) for name in value)
     if isinstance(wanted, list) and isinstance(value, list):
         return len(wanted) == len(value) and all(map(_is_equal, wanted, value))
+    return type(wanted).__module__ != "builtins" and _is_equal_instance(wanted, value)
+
+
+def _is_equal_instance(wanted: Any, value: Any) -> bool:
+    """Return whether a plain value decodes to an equal dataclass, pydantic model or Struct."""
+    from streamlog.schemas.instances import fields_of_instance, has_fields
+
     cls: Any = type(wanted)
     if not has_fields(cls):
         return False

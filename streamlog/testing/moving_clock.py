@@ -14,7 +14,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from streamlog.client.scheduling.mover import wake_movers
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
@@ -98,6 +97,8 @@ class MovingClock:
 
     def _wake_queues(self) -> None:
         """Wake the movers of scheduled jobs, and the share consumers, which watch their groups' state."""
+        from streamlog.client.scheduling.mover import wake_movers  # most tests never move the clock
+
         wake_movers(self)
         for broker in [broker for cluster in self.clusters for broker in cluster.brokers]:
             for (topic, _), partition in broker.partitions.copy().items():

@@ -33,7 +33,8 @@ from streamlog.testing.moving_clock import MovingClock
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
-DELETE_TIMEOUT_MS: Final = 30_000
+DELETE_TIMEOUT_MS: Final = 75_000
+"""Longer than the default session timeout, after which a process that a test has killed leaves its group."""
 POLL_MS: Final = 50
 
 
