@@ -2,7 +2,7 @@
 
     streamlog COMMAND [SUBCOMMAND] ... [--dir DIR] [--json] [--debug]
 
-Every command except `mirror` takes the data directory from `--dir`, which defaults to `./streamlog-data`.
+Every command except `mirror` and `exec` takes the data directory from `--dir`, by default `./streamlog-data`.
 Topics, groups and files are positional arguments. Each command has a module with an `add_parser` function,
 listed in a table in `arguments`. The function that runs a command returns its exit code.
 
