@@ -44,7 +44,7 @@ def test_directory(streamlog_cluster):
 def test_time(streamlog_cluster, streamlog_clock):
     streamlog_clock.advance(1)
 
-def test_faults(streamlog_faults):
+def test_faults(streamlog_cluster, streamlog_faults):
     pass
 
 @pytest.mark.streamlog(brokers=2)

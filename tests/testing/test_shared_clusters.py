@@ -171,6 +171,8 @@ def test_reset_empties_the_cluster(shared: SharedCluster) -> None:
         assert cluster.share_group("mailers").status().delayed == 1
         with WireClient(shared.kafka_bootstrap) as client:
             WireGroup(client, "killed").join("a")
+            member = {"member_id": "a", "member_epoch": 0, "subscribed_topic_names": ["orders"]}
+            assert client.call("ShareGroupHeartbeat", 1, group_id="mailers", **member)["error_code"] == 0
         shared.faults.fail_next("DeleteTopics", 44)
         shared.reset()
         assert (cluster.topics, cluster.groups, cluster.share_groups, shared.faults.rules) == ([], [], [], [])
