@@ -18,6 +18,7 @@ from streamlog.benchmarking.search import estimate, highest_rate
 from streamlog.benchmarking.settings import BACKLOG_RECORDS, Settings, check_number
 from streamlog.benchmarking.trial import Trials
 from streamlog.errors import ConfigError
+from streamlog.runtime.platform import load_average
 from streamlog.streams.app import Streams
 
 if TYPE_CHECKING:
@@ -110,7 +111,7 @@ def benchmark_pipeline(
             settings = replace(settings, backlog=inputs.fitting(settings.warmup, backlog))
         trials, capacities = _repeat(Trials(subject, inputs, settings, setup, timeout), settings, repeats)
     notes = [*inputs.notes, *subject.notes, *(note for trial in trials for note in trial.notes)]
-    if os.getloadavg()[0] > 1.5 * (os.cpu_count() or 1):
+    if load_average() > 1.5 * (os.cpu_count() or 1):
         notes.append("the machine was busy: its load average exceeded its number of CPUs")
     return BenchmarkResult(
         name=subject.name,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 from abc import ABC, abstractmethod
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
@@ -19,6 +18,7 @@ from streamlog.benchmarking.threads import STOP_SECONDS, Background
 from streamlog.core.cluster.cluster_image import CONSUMER_OFFSETS_TOPIC
 from streamlog.errors import BenchmarkError, ConfigError
 from streamlog.errors.wording import readable
+from streamlog.runtime import platform
 from streamlog.streams.running.main_loop import ThreadedRun, already_running
 from streamlog.streams.running.topics import input_formats, input_key_formats, input_topics
 
@@ -190,19 +190,19 @@ class Command(Pipeline):
                 stdin=subprocess.DEVNULL,
                 stdout=stack.enter_context(self._log.open("wb")),
                 stderr=subprocess.STDOUT,
-                start_new_session=True,
+                **platform.OWN_PROCESS_GROUP,
             )
         except OSError as error:
             raise BenchmarkError(f"cannot start {self._words[0]!r}: {error.strerror}") from error
-        stack.callback(self._end, signal.SIGKILL)
-        stack.callback(self._end, signal.SIGTERM)
+        stack.callback(self._end, force=True)
+        stack.callback(self._end, force=False)
 
-    def _end(self, number: int) -> None:
+    def _end(self, force: bool) -> None:
         """Signal the command and its child processes, and wait for it."""
         from subprocess import TimeoutExpired
 
         with suppress(ProcessLookupError, PermissionError, TimeoutExpired):
-            os.killpg(self._process.pid, number)
+            platform.end_process_group(self._process, force=force)
             self._process.wait(STOP_SECONDS)
 
     def awaited(self) -> str | None:

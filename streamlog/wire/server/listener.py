@@ -19,7 +19,8 @@ import msgspec
 
 from streamlog.cluster.remote_clients.serving_clients import cluster_id, has_requests, run_stranded_requests
 from streamlog.errors import ConfigError, ListenerError
-from streamlog.runtime import WARNING, Logger, thread_pool
+from streamlog.runtime import WARNING, Logger, platform, thread_pool
+from streamlog.runtime.platform.sockets import SOCKETS_MAX
 from streamlog.wire.handlers.readers import Readers
 from streamlog.wire.handlers.requests import Requests
 from streamlog.wire.handlers.topic_ids import TopicIds
@@ -79,11 +80,7 @@ def listen(cluster: BrokerCluster, host: str, port: int, options: dict[str, Any]
 
 def descriptors_max() -> int:
     """Return the maximum number of file descriptors that this process may open."""
-    try:
-        from resource import RLIMIT_NOFILE, getrlimit
-    except ImportError:  # the platform has no resource limits
-        return UNLIMITED
-    return getrlimit(RLIMIT_NOFILE)[0] % UNLIMITED  # -1 means unlimited
+    return platform.resource_limit("NOFILE") or UNLIMITED
 
 
 class ListenerOptions(SecurityOptions, frozen=True, kw_only=True):
@@ -299,9 +296,8 @@ class Listener:
         The OS assigns the lowest free file descriptor, so `descriptor` shows how many are in use.
         """
         was_full = self._is_full
-        self._is_full = (
-            self.traffic.connections >= self.options.connections_max or descriptor >= self._descriptors_max
-        )
+        connections_max = min(self.options.connections_max, SOCKETS_MAX or UNLIMITED)
+        self._is_full = self.traffic.connections >= connections_max or descriptor >= self._descriptors_max
         if self._is_full and not was_full:
             _LOGGER.log(
                 WARNING,
@@ -309,7 +305,7 @@ class Listener:
                 "(ulimit -n), of which %d are reserved for the application",
                 self,
                 self.traffic.connections,
-                self.options.connections_max,
+                connections_max,
                 self._descriptors_max + RESERVED_DESCRIPTORS,
                 RESERVED_DESCRIPTORS,
             )
