@@ -319,7 +319,8 @@ def told(action: argparse.Action) -> str:
     if action.nargs == 0:
         return "switch"
     is_needed = action.required if action.option_strings else action.nargs in (None, "+")
-    takes = {None: "a value", "?": "a value or none", "*": "any values", "+": "values"}[action.nargs]
+    kinds = {None: "a value", "?": "a value or none", "*": "any values", "+": "values", "...": "the rest"}
+    takes = kinds[action.nargs]
     default = None if action.default is argparse.SUPPRESS else action.default
     return f"{takes}, {NEEDED}" if is_needed else f"{takes}, else {Shown(default)!r}"
 
