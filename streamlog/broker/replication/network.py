@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final, Union
 
+from streamlog.config.durations import Duration, in_unit_of
 from streamlog.errors import ConfigError, NetworkError
 
 if TYPE_CHECKING:
@@ -119,7 +120,7 @@ class Network:
         self._groups = tuple(named)
         self._changed()
 
-    def delay(self, a: Node, b: Node, ms: int) -> None:
+    def delay(self, a: Node, b: Node, ms: Duration) -> None:
         """Delay every message between two nodes.
 
         Args:
@@ -130,6 +131,7 @@ class Network:
         Raises:
             ConfigError: `ms` is not an integer in that range, a node is unknown, or `a` equals `b`.
         """
+        ms = in_unit_of("ms", ms)
         if isinstance(ms, bool) or not isinstance(ms, int) or not 0 <= ms <= DELAY_MS_MAX:
             raise ConfigError(
                 f"invalid delay(ms={ms!r}): expected an integer from 0 to {DELAY_MS_MAX}",
