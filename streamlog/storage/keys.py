@@ -93,7 +93,7 @@ INDEX_KEY_LAYOUT: Final = (
 INDEX_LOCATION_LAYOUT: Final = (
     Field("distance", "I", "last offset of the batch minus the offset of the record"),
     Field("timestamp", "q", "timestamp of the record"),
-    Field("key_start", "I", "position of the key's bytes, counted from the batch's `attributes`"),
+    Field("key_start", "I", "position of the key's bytes, counted from the batch's `attributes` field"),
     Field("key_size", "I", "size of the key"),
     Field("value_start", "I", "position of the value's bytes"),
     Field("value_size", "I", "size of the value"),
