@@ -203,9 +203,9 @@ class _Columns:
             if type(value.get(name)) is int:
                 pitfalls.warn(
                     "time-out-of-range",
-                    f"field {name!r} of topic {record.topic!r}",
-                    f"it is {value[name]} in {record.topic}-{record.partition}@{record.offset}, which is outside "
-                    "the years 1 to 9999. Such values are written as NULL",
+                    f"topic {record.topic!r}, field {name!r}",
+                    f"field {name!r} of {record.topic}-{record.partition}@{record.offset} is {value[name]}, "
+                    "which is outside the years 1 to 9999. Such values are written as NULL",
                 )
                 value[name] = None
         return _with_headers(with_data(record, to_json(value, self._shape), False), headers)

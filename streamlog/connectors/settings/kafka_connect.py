@@ -57,8 +57,9 @@ def steps_of(name: str, config: Config) -> list[Step]:
         urls = _accepted("key.converter.schema.registry.url value.converter.schema.registry.url")
         known_options |= urls
         for option in sorted(urls.keys() & config.keys()):
-            message = "it is ignored, because the sink uses the cluster's registry"
-            pitfalls.warn("converter-registry-ignored", f"{option} of connector {name!r}", message, count=0)
+            message = f"{option} is ignored; the sink uses the cluster's registry"
+            subject = f"the {option.partition('.')[0]} converter of connector {name!r}"
+            pitfalls.warn("converter-registry-ignored", subject, message, count=0)
         only |= dict.fromkeys(("key.converter", "value.converter"), (*_PLAIN, *_REGISTERED))
     options: dict[str, Any] = {"errors_tolerance": "none"}
     for option, value in config.items():
