@@ -23,15 +23,7 @@ from urllib.parse import quote
 import msgspec
 
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
-from streamlog.connectors.databases.entries import (
-    ALTERNATE_KEY,
-    KEY,
-    ORIGIN,
-    OnReplaced,
-    ReplacementWarner,
-    fields_of,
-    hides_key,
-)
+from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
 from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
 from streamlog.connectors.files.parquet_columns import (
@@ -131,7 +123,6 @@ class ParquetFormat:
         self._arrow: Any = pyarrow
         self._partition_by = partition_by
         self._by_day = by_day
-        self._warn_of_encoding = ReplacementWarner()
 
     def encode(
         self, records: list[Record], columns: Mapping[str, str], fixed: Collection[str] = ()
@@ -151,9 +142,7 @@ class ParquetFormat:
         schemas = {
             id(found): found for record in records if record.headers and (found := value_schema(record))
         }
-        rows = self._rows(
-            records, _decoded(records, schemas.values(), self._warn_of_encoding), kinds, refused
-        )
+        rows = self._rows(records, _decoded(records, schemas.values()), kinds, refused)
         folders = self._folders(records, rows, refused)
         typed = [
             (index, types)
@@ -337,15 +326,15 @@ class ParquetFormat:
         return bytes(sink.getvalue())
 
 
-def _decoded(records: list[Record], schemas: Iterable[ValueSchema], on_replaced: OnReplaced) -> list[Row]:
+def _decoded(records: list[Record], schemas: Iterable[ValueSchema]) -> list[Row]:
     """Return the fields of each record, with fractions as floats unless that would lose digits."""
     values = [record.value or b"" for record in records]
     decoder = _EXACT if may_be_inexact(b"".join(values)) else _FLOATS
     if decoder is _EXACT and any(schema.may_have_decimals for schema in schemas):
-        return [fields_of(record, LOSSLESS, on_replaced) for record in records]
+        return [fields_of(record, LOSSLESS) for record in records]
     with suppress(msgspec.DecodeError, UnicodeDecodeError):
         return list(map(decoder.decode, values))
-    return [fields_of(record, decoder, on_replaced) for record in records]
+    return [fields_of(record, decoder) for record in records]
 
 
 def _key_column(kinds: Mapping[str, str]) -> str:
