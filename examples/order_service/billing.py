@@ -38,5 +38,6 @@ if __name__ == "__main__":
             dead_letters="orders.dead",
             key_deserializer="str",
             value_deserializer=serde.json(Order),
-            producer={"key_serializer": "str", "value_serializer": "json"},
+            key_serializer="str",
+            value_serializer="json",
         )

@@ -45,7 +45,8 @@ _AsyncOutputs: TypeAlias = _Outputs[V] | Awaitable[_Outputs[V]] | AsyncIterable[
 def typed_as(overloads: F) -> Callable[[Callable[..., Any]], F]: ...
 
 @overload
-def producer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ProducerOptions]) -> Producer[Any, Any]: ...
+def producer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ProducerOptions]) -> Producer[Any, Any]:
+    "Create a producer.\n\nArgs:\n    config: Producer options under Kafka's names, such as `{\"linger.ms\": 20}`.\n    **options: Producer options as keywords, such as `linger_ms=20`. They take precedence over\n        `config`. See `ProducerConfig`.\n\nReturns:\n    The producer. Close it, or use it as a context manager.\n\nRaises:\n    ConfigError: An option is unknown or has an invalid value.\n\nExample:\n    ```python\n    with cluster.producer(key_serializer=\"str\", value_serializer=\"json\") as producer:\n        producer.send(\"orders\", {\"total\": 42}, key=\"alice\")\n    ```"
 @overload
 def producer(self: object, config: Mapping[str, Any] | None = ..., *, key_serializer: _Serializer[K] = ..., value_serializer: _Serializer[V] = ..., **options: Unpack[keywords.ProducerOptions]) -> Producer[K, V]: ...
 @overload
@@ -82,7 +83,8 @@ def producer(self: object, config: Mapping[str, Any] | None = ..., *, key_serial
 def producer(self: object, config: Mapping[str, Any] | None = ..., *, key_serializer: _Serializer[K] | str = ..., value_serializer: _Serializer[V] | str = ..., **options: Unpack[keywords.ProducerOptions]) -> Producer[K, V]: ...
 
 @overload
-def consumer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ConsumerOptions]) -> Consumer[Any, Any]: ...
+def consumer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ConsumerOptions]) -> Consumer[Any, Any]:
+    "Create a consumer.\n\nCall `assign` on it to choose partitions, or pass a `group_id` and call `subscribe`. `consumer_group`\nis a more convenient way to consume as a group.\n\nArgs:\n    config: Consumer options under Kafka's names, such as `{\"max.poll.records\": 100}`.\n    **options: Consumer options as keywords, such as `max_poll_records=100`. They take precedence over\n        `config`. See `ConsumerConfig`.\n\nReturns:\n    The consumer. Close it, or use it as a context manager.\n\nRaises:\n    ConfigError: An option is unknown or has an invalid value."
 @overload
 def consumer(self: object, config: Mapping[str, Any] | None = ..., *, key_deserializer: _Deserializer[K] = ..., value_deserializer: _Deserializer[V] = ..., **options: Unpack[keywords.ConsumerOptions]) -> Consumer[K, V]: ...
 @overload
@@ -122,7 +124,8 @@ class _ConsumerGroupOptions(keywords.MemberOptions, total=False):
     config: Mapping[str, Any] | None
 
 @overload
-def consumer_group(self: object, group_id: str, topics: str | Iterable[str] | Pattern[str] | None = ..., **options: Unpack[_ConsumerGroupOptions]) -> ConsumerGroup[Any, Any]: ...
+def consumer_group(self: object, group_id: str, topics: str | Iterable[str] | Pattern[str] | None = ..., **options: Unpack[_ConsumerGroupOptions]) -> ConsumerGroup[Any, Any]:
+    "Return a handle for a consumer group, whose members share the partitions of its topics.\n\nThis call does not join the group. Use `ConsumerGroup.consumer` or `ConsumerGroup.run` to consume.\n\nArgs:\n    group_id: The name of the group.\n    topics: A topic name, several names, or a compiled regular expression. It can be omitted if you\n        only inspect or manage the group.\n    config: Consumer options for the members, under Kafka's names.\n    **options: Consumer options as keywords. They take precedence over `config`. See `ConsumerConfig`.\n\nReturns:\n    The group.\n\nRaises:\n    InvalidGroupIdError: `group_id` is empty or is not a string.\n    ConfigError: An option is unknown or has an invalid value."
 @overload
 def consumer_group(self: object, group_id: str, topics: str | Iterable[str] | Pattern[str] | None = ..., *, key_deserializer: _Deserializer[K] = ..., value_deserializer: _Deserializer[V] = ..., **options: Unpack[_ConsumerGroupOptions]) -> ConsumerGroup[K, V]: ...
 @overload
@@ -172,7 +175,8 @@ class _ProcessOptions(keywords.MemberOptions, total=False):
     producer: Mapping[str, Any] | None
 
 @overload
-def process(self: object, group: ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], to: str | None = ..., *, key_serializer: _Serializer[Any] | str = ..., value_serializer: Callable[..., _Data] | str | None = ..., **options: Unpack[_ProcessOptions]) -> Report: ...
+def process(self: object, group: ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], to: str | None = ..., *, key_serializer: _Serializer[Any] | str = ..., value_serializer: Callable[..., _Data] | str | None = ..., **options: Unpack[_ProcessOptions]) -> Report:
+    "Run a consume-transform-produce loop, with exactly-once semantics by default.\n\nCall `handler(record)` for every record that the group consumes, and write the output to the topic\n`to`. Block until `group.stop()` is called, Ctrl-C is pressed or an error occurs, or, with\n`stop_at_end`, until all records that existed at the start have been processed.\n\nArgs:\n    group: The consumer group to read with.\n    handler: A function that takes a `Record` and returns `None` (no output), a value (sent with the\n        input record's key), a `(key, value)` tuple, a `Record`, or a list or generator of these. A\n        record that names a topic, such as `Record(\"alerts\", value=...)`, is sent to that topic.\n    to: The output topic. It can be omitted if every output is a `Record` that names its topic.\n    exactly_once: Commit the output and the offsets of each poll in one transaction, and read only\n        committed records. If false, delivery is at least once: offsets are committed after the output\n        has been written.\n    workers: The number of group members to run, each in its own thread.\n    on_error: The error policy, as in `ConsumerGroup.run`. It also applies to output that cannot be\n        sent. Records that were processed before the error are committed.\n    retries: How many more times to call the handler for a record after it raises an exception. The\n        worker waits meanwhile, so records stay in order.\n    backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `\"2s\"`.\n        It doubles with each retry, up to one minute.\n    dead_letters: A topic for the records that still fail, as in `ConsumerGroup.run`. A dead letter is\n        committed together with the offset of its record.\n    stop_at_end: Return after processing the records that existed at the start.\n    key_serializer: The serializer for the keys of the output, including an input key that is kept.\n    value_serializer: The serializer for its values.\n    producer: Other options for the producers, such as `{\"compression\": \"zstd\"}`.\n    **options: Consumer options for the members. See `ConsumerConfig`.\n\nReturns:\n    The throughput and latency of the run.\n\nRaises:\n    ConfigError: An argument is invalid, or an output has no topic.\n    NoOffsetForPartitionError: The offsets that the group committed in an earlier run have expired.\n\nExample:\n    ```python\n    group = cluster.consumer_group(\"shouting\", [\"words\"])\n    cluster.process(group, lambda record: record.value.upper(), to=\"loud\", stop_at_end=True)\n    ```"
 @overload
 def process(self: object, group: ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], _Outputs[Sent]], to: str | None = ..., *, key_serializer: _Serializer[Any] | str = ..., value_serializer: Serde[Sent], **options: Unpack[_ProcessOptions]) -> Report: ...
 @overload
@@ -212,7 +216,8 @@ class _ShareGroupOptions(keywords.ShareGroupOptions, total=False):
     config: Mapping[str, Any] | None
 
 @overload
-def share_group(self: object, group_id: str, topics: str | Iterable[str] | None = ..., **options: Unpack[_ShareGroupOptions]) -> ShareGroup[Any, Any, Any]: ...
+def share_group(self: object, group_id: str, topics: str | Iterable[str] | None = ..., **options: Unpack[_ShareGroupOptions]) -> ShareGroup[Any, Any, Any]:
+    "Return a job queue: a share group, whose consumers take and acknowledge single records (KIP-932).\n\nThe group is created if necessary. Group options are stored, and apply until they are given another\nvalue. `None` resets one.\n\nArgs:\n    group_id: The name of the group.\n    topics: A topic name or several. They can be omitted if you only inspect or manage the group.\n    config: Options under Kafka's names.\n    **options: Options as keywords: those of `ShareGroupConfig` and `ShareConsumerConfig`, and for\n        `ShareGroup.schedule` the producer's serializers, `partitioner` and `max_request_size`.\n\nReturns:\n    The group.\n\nRaises:\n    InvalidGroupIdError: `group_id` is empty or is not a string.\n    ConfigError: An option is unknown or has an invalid value."
 @overload
 def share_group(self: object, group_id: str, topics: str | Iterable[str] | None = ..., *, key_deserializer: _Deserializer[K] = ..., value_deserializer: _Deserializer[V] = ..., key_serializer: _Serializer[Any] | str = ..., value_serializer: _Serializer[Sent] | str = ..., **options: Unpack[_ShareGroupOptions]) -> ShareGroup[K, V, Sent]: ...
 @overload
@@ -255,7 +260,8 @@ class _GroupConsumerOptions(keywords.MemberOptions, total=False):
     on_lost: Any
 
 @overload
-def group_consumer(self: ConsumerGroup[GroupK, GroupV], **options: Unpack[_GroupConsumerOptions]) -> Consumer[GroupK, GroupV]: ...
+def group_consumer(self: ConsumerGroup[GroupK, GroupV], **options: Unpack[_GroupConsumerOptions]) -> Consumer[GroupK, GroupV]:
+    "Create a consumer that is subscribed to the group's topics. It joins the group on its first poll.\n\nArgs:\n    config: Consumer options under Kafka's names, which override the group's for this member.\n    on_assigned: A rebalance listener for newly assigned partitions. See `Consumer.subscribe`.\n    on_revoked: A rebalance listener for partitions that are being revoked.\n    on_lost: A rebalance listener for partitions that were lost without being revoked.\n    **options: Consumer options as keywords. They take precedence over `config`.\n\nReturns:\n    The consumer. Close it, or use it as a context manager.\n\nRaises:\n    ConfigError: No topics were passed to `Cluster.consumer_group`, or an option is invalid."
 @overload
 def group_consumer(self: ConsumerGroup[GroupK, GroupV], *, value_deserializer: Literal["str"], **options: Unpack[_GroupConsumerOptions]) -> Consumer[GroupK, str]: ...
 @overload
@@ -286,7 +292,8 @@ class _GroupRunOptions(keywords.MemberOptions, total=False):
     dead_letters: str | None
 
 @overload
-def group_run(self: ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], **options: Unpack[_GroupRunOptions]) -> Report: ...
+def group_run(self: ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], **options: Unpack[_GroupRunOptions]) -> Report:
+    "Call `handler(record)` for every record, and commit offsets after the records are handled.\n\nRecords are handled at least once, and in order within each partition. Block until `stop()`, Ctrl-C,\nSIGTERM or an error, or, with `stop_at_end`, until all records that existed at the start have been\nhandled. After a signal, the current records are finished and committed, and KeyboardInterrupt or\nSystemExit is raised. The handler runs in worker threads, with a copy of the caller's context variables.\n\nArgs:\n    handler: A function that takes a `Record`. For coroutine functions, use `streamlog.aio`.\n    workers: The number of group members to run, each in its own thread.\n    on_error: The policy for exceptions from the handler. `\"raise\"` stops all workers, commits the\n        completed records and re-raises the exception. `\"skip\"` continues with the next record. A\n        function is called as `on_error(record, exception)` and may raise to stop the run. The policy\n        also applies to records that cannot be deserialized, which are passed with key and value as\n        bytes.\n    retries: How many more times to call the handler for a record after it raises an exception. The\n        later records of its partition wait meanwhile.\n    backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `\"2s\"`.\n        It doubles with each retry, up to `max_backoff`.\n    max_backoff: The longest delay. Defaults to one minute.\n    dead_letters: A topic for the records that still fail or cannot be deserialized, after which the\n        run continues. It is created if necessary. Each dead letter has the original bytes, and\n        headers that describe the error. An `on_error` function is called first.\n    stop_at_end: Return after handling the records that existed at the start.\n    **options: Consumer options for the members. See `ConsumerConfig`.\n\nReturns:\n    The throughput and latency of the run. After Ctrl-C or an error, get them from `report()`.\n\nRaises:\n    ConfigError: An argument is invalid, or the group has no topics.\n    CommitFailedError: One record took longer than `max_poll_interval_ms`, and `on_error` is\n        `\"raise\"`.\n\nExample:\n    ```python\n    group = cluster.consumer_group(\"billing\", [\"orders\"])\n    group.run(print, workers=4, retries=3, dead_letters=\"orders.dead\", stop_at_end=True)\n    ```"
 @overload
 def group_run(self: ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, str]], Any], *, value_deserializer: Literal["str"], **options: Unpack[_GroupRunOptions]) -> Report: ...
 @overload
@@ -317,7 +324,8 @@ class _GroupRunBatchesOptions(keywords.MemberOptions, total=False):
     dead_letters: str | None
 
 @overload
-def group_run_batches(self: ConsumerGroup[GroupK, GroupV], handler: Callable[[list[Record[GroupK, GroupV]]], Any], **options: Unpack[_GroupRunBatchesOptions]) -> Report: ...
+def group_run_batches(self: ConsumerGroup[GroupK, GroupV], handler: Callable[[list[Record[GroupK, GroupV]]], Any], **options: Unpack[_GroupRunBatchesOptions]) -> Report:
+    "Call `handler(records)` with lists of records, and commit offsets after each list, as for bulk inserts.\n\nA list has the records of one poll: from 1 to `max_poll_records`, possibly from several partitions, and\nin order within each. The other arguments, the result and the errors are those of `run`.\n\n`retries` applies to the whole list. If the list still fails, the run ends by default, and none of it is\ncommitted. With `dead_letters` or another `on_error`, the handler is called with each half of the list,\nand so on, until only single records fail. The policy then applies to those. A call that raises should\ntherefore have no effect, as in a database transaction.\n\nArgs:\n    handler: A function that takes a list of `Record` objects. Each call has to return within\n        `max_poll_interval_ms`.\n\nExample:\n    ```python\n    group = cluster.consumer_group(\"archive\", [\"orders\"])\n    group.run_batches(lambda records: print(len(records)), max_poll_records=1000, stop_at_end=True)\n    ```"
 @overload
 def group_run_batches(self: ConsumerGroup[GroupK, GroupV], handler: Callable[[list[Record[GroupK, str]]], Any], *, value_deserializer: Literal["str"], **options: Unpack[_GroupRunBatchesOptions]) -> Report: ...
 @overload
@@ -339,7 +347,8 @@ class _ShareGroupConsumerOptions(keywords.ShareConsumerOptions, total=False):
     config: Mapping[str, Any] | None
 
 @overload
-def share_group_consumer(self: ShareGroup[GroupK, GroupV], **options: Unpack[_ShareGroupConsumerOptions]) -> ShareConsumer[GroupK, GroupV]: ...
+def share_group_consumer(self: ShareGroup[GroupK, GroupV], **options: Unpack[_ShareGroupConsumerOptions]) -> ShareConsumer[GroupK, GroupV]:
+    "Create a consumer of the group's topics.\n\nArgs:\n    config: Consumer options under Kafka's names.\n    **options: Consumer options as keywords. See `ShareConsumerConfig`.\n\nReturns:\n    The consumer. Close it, or use it as a context manager.\n\nRaises:\n    ConfigError: No topics were passed to `Cluster.share_group`, or an option is invalid."
 @overload
 def share_group_consumer(self: ShareGroup[GroupK, GroupV], *, value_deserializer: Literal["str"], **options: Unpack[_ShareGroupConsumerOptions]) -> ShareConsumer[GroupK, str]: ...
 @overload
@@ -362,11 +371,14 @@ class _ShareGroupRunOptions(keywords.ShareConsumerOptions, total=False):
     workers: int
     on_error: str | Callable[[Job, Exception], Any]
     retries: int | None
-    backoff: float | str | timedelta
+    backoff: Seconds
+    max_backoff: Seconds | None
+    timeout: Seconds | None
     dead_letters: str | None
 
 @overload
-def share_group_run(self: ShareGroup[GroupK, GroupV], handler: Callable[[Job[GroupK, GroupV]], Any], **options: Unpack[_ShareGroupRunOptions]) -> Report: ...
+def share_group_run(self: ShareGroup[GroupK, GroupV], handler: Callable[[Job[GroupK, GroupV]], Any], **options: Unpack[_ShareGroupRunOptions]) -> Report:
+    "Call `handler(job)` for every job, at least once and in no particular order.\n\nA job is accepted when the handler returns. If it raises an exception, the job is released for a later\nattempt, and other jobs continue. It can raise `Retry` to choose the delay, or `Reject` to give up.\nLocks are renewed while the handler runs. Block until `stop()`, Ctrl-C, SIGTERM or an error, and finish\nthe current jobs first, as `ConsumerGroup.run` does.\n\nArgs:\n    handler: A function that takes a `Job`. For coroutine functions, use `streamlog.aio`.\n    workers: The number of consumers to run, each in its own thread.\n    on_error: The policy for a job whose last attempt fails, or that cannot be deserialized. `\"skip\"`\n        makes it a dead job. So does `\"raise\"` if the group has dead letters; otherwise it ends the run,\n        and the job stays in the queue. A function is called as `on_error(job, exception)` before the\n        job dies, and may raise to end the run instead.\n    retries: The number of attempts after the first. It defaults to all that `delivery_count_limit`\n        allows. A higher number raises that limit, unless you have passed it to `Cluster.share_group`.\n    backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `\"2s\"`.\n        It doubles with each retry, up to `max_backoff`.\n    max_backoff: The longest delay. Defaults to one minute.\n    timeout: The time after which a job counts as failed with `TimeoutError`, and is logged with the\n        handler's stack. A thread cannot be stopped, so that call continues in the background.\n    dead_letters: Set the group's `dead_letters` option.\n    stop_at_end: Return once the jobs that were enqueued or due at the start are accepted or dead,\n        which includes waiting for their retries.\n    **options: Consumer options. See `ShareConsumerConfig`.\n\nReturns:\n    The throughput and latency of the run. It counts each finished job once, and dead ones as skipped.\n\nRaises:\n    ConfigError: An argument is invalid, or the group has no topics."
 @overload
 def share_group_run(self: ShareGroup[GroupK, GroupV], handler: Callable[[Job[GroupK, str]], Any], *, value_deserializer: Literal["str"], **options: Unpack[_ShareGroupRunOptions]) -> Report: ...
 @overload
@@ -385,7 +397,8 @@ def share_group_run(self: ShareGroup[GroupK, GroupV], handler: Callable[[Job[K, 
 def share_group_run(self: ShareGroup[GroupK, GroupV], handler: Callable[[Job[K, V]], Any], *, key_deserializer: _Deserializer[K] | str, value_deserializer: _Deserializer[V] | str, **options: Unpack[_ShareGroupRunOptions]) -> Report: ...
 
 @overload
-def aio_producer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ProducerOptions]) -> aio.Producer[Any, Any]: ...
+def aio_producer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ProducerOptions]) -> aio.Producer[Any, Any]:
+    "Create a producer.\n\nA producer with a `transactional_id` fences the previous owner of that ID when you enter its\n`async with` block or begin its first transaction.\n\nArgs:\n    config: Producer options by their Kafka names, such as `{\"linger.ms\": 10}`.\n    **options: Producer options as keywords; see `ProducerConfig`.\n\nReturns:\n    The new producer.\n\nRaises:\n    ConfigError: An option is unknown or invalid."
 @overload
 def aio_producer(self: object, config: Mapping[str, Any] | None = ..., *, key_serializer: _Serializer[K] = ..., value_serializer: _Serializer[V] = ..., **options: Unpack[keywords.ProducerOptions]) -> aio.Producer[K, V]: ...
 @overload
@@ -422,7 +435,8 @@ def aio_producer(self: object, config: Mapping[str, Any] | None = ..., *, key_se
 def aio_producer(self: object, config: Mapping[str, Any] | None = ..., *, key_serializer: _Serializer[K] | str = ..., value_serializer: _Serializer[V] | str = ..., **options: Unpack[keywords.ProducerOptions]) -> aio.Producer[K, V]: ...
 
 @overload
-def aio_consumer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ConsumerOptions]) -> aio.Consumer[Any, Any]: ...
+def aio_consumer(self: object, config: Mapping[str, Any] | None = ..., **options: Unpack[keywords.ConsumerOptions]) -> aio.Consumer[Any, Any]:
+    "Create a consumer. Call `assign()` on it or, if it has a `group_id`, `subscribe()`.\n\nArgs:\n    config: Consumer options by their Kafka names, such as `{\"max.poll.records\": 100}`.\n    **options: Consumer options as keywords; see `ConsumerConfig`.\n\nReturns:\n    The new consumer.\n\nRaises:\n    ConfigError: An option is unknown or invalid."
 @overload
 def aio_consumer(self: object, config: Mapping[str, Any] | None = ..., *, key_deserializer: _Deserializer[K] = ..., value_deserializer: _Deserializer[V] = ..., **options: Unpack[keywords.ConsumerOptions]) -> aio.Consumer[K, V]: ...
 @overload
@@ -462,7 +476,8 @@ class _AioConsumerGroupOptions(keywords.MemberOptions, total=False):
     config: Mapping[str, Any] | None
 
 @overload
-def aio_consumer_group(self: object, group_id: str, topics: str | Iterable[str] | Pattern[str] | None = ..., **options: Unpack[_AioConsumerGroupOptions]) -> aio.ConsumerGroup[Any, Any]: ...
+def aio_consumer_group(self: object, group_id: str, topics: str | Iterable[str] | Pattern[str] | None = ..., **options: Unpack[_AioConsumerGroupOptions]) -> aio.ConsumerGroup[Any, Any]:
+    "Return a handle for a consumer group, whose members share the partitions of its topics.\n\nArgs:\n    group_id: The name of the group.\n    topics: A topic name, several names, or a compiled regular expression.\n    config: Options for the group's consumers, by their Kafka names.\n    **options: Options for the group's consumers, as keywords; see `ConsumerConfig`.\n\nReturns:\n    The consumer group."
 @overload
 def aio_consumer_group(self: object, group_id: str, topics: str | Iterable[str] | Pattern[str] | None = ..., *, key_deserializer: _Deserializer[K] = ..., value_deserializer: _Deserializer[V] = ..., **options: Unpack[_AioConsumerGroupOptions]) -> aio.ConsumerGroup[K, V]: ...
 @overload
@@ -502,7 +517,8 @@ class _AioShareGroupOptions(keywords.ShareGroupOptions, total=False):
     config: Mapping[str, Any] | None
 
 @overload
-def aio_share_group(self: object, group_id: str, topics: str | Iterable[str] | None = ..., **options: Unpack[_AioShareGroupOptions]) -> aio.ShareGroup[Any, Any, Any]: ...
+def aio_share_group(self: object, group_id: str, topics: str | Iterable[str] | None = ..., **options: Unpack[_AioShareGroupOptions]) -> aio.ShareGroup[Any, Any, Any]:
+    "Return a job queue. See `streamlog.Cluster.share_group` for the arguments.\n\nReturns:\n    The share group. It is created, and its options are stored, by the first call that you await on it\n        or on one of its consumers."
 @overload
 def aio_share_group(self: object, group_id: str, topics: str | Iterable[str] | None = ..., *, key_deserializer: _Deserializer[K] = ..., value_deserializer: _Deserializer[V] = ..., key_serializer: _Serializer[Any] | str = ..., value_serializer: _Serializer[Sent] | str = ..., **options: Unpack[_AioShareGroupOptions]) -> aio.ShareGroup[K, V, Sent]: ...
 @overload
@@ -552,7 +568,8 @@ class _AioProcessOptions(keywords.MemberOptions, total=False):
     producer: Mapping[str, Any] | None
 
 @overload
-async def aio_process(self: object, group: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], to: str | None = ..., *, key_serializer: _Serializer[Any] | str = ..., value_serializer: Callable[..., _Data] | str | None = ..., **options: Unpack[_AioProcessOptions]) -> Report: ...
+async def aio_process(self: object, group: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], to: str | None = ..., *, key_serializer: _Serializer[Any] | str = ..., value_serializer: Callable[..., _Data] | str | None = ..., **options: Unpack[_AioProcessOptions]) -> Report:
+    "Run a consume-transform-produce loop, like `streamlog.Cluster.process()`.\n\nThe loop runs until `group.stop()` is called, an error occurs or the task is cancelled. Cancellation\nfinishes the records that are being handled, commits the completed work and leaves the group.\n\nArgs:\n    group: The consumer group to read from.\n    handler: A coroutine function that is called with each record. It returns None, a value (sent with\n        the input's key), a `(key, value)` pair, a `Record`, or a list or generator of those. A plain\n        function also works, but blocks the event loop while it runs.\n    to: The output topic. A returned `Record` that names a topic is sent there instead.\n    exactly_once: If true, the output and offsets of each poll are committed in one transaction, and\n        only committed records are read. If false, processing is at-least-once.\n    workers: The number of group members to run.\n    on_error: `\"raise\"`, `\"skip\"`, or a function or coroutine function; see `ConsumerGroup.run()`.\n    retries: How many more times to call the handler for a record after it raises an exception. The\n        worker waits meanwhile, so records stay in order.\n    backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `\"2s\"`.\n        It doubles with each retry, up to one minute.\n    dead_letters: A topic for the records that still fail; see `ConsumerGroup.run()`.\n    stop_at_end: Whether to return once all records that existed at the start are processed.\n    key_serializer: The serializer for the keys of the output, including an input key that is kept.\n    value_serializer: The serializer for its values.\n    producer: Other options for the producers, such as `{\"compression\": \"zstd\"}`.\n    **options: Options for the consumers.\n\nReturns:\n    The throughput and latency of the run."
 @overload
 async def aio_process(self: object, group: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], _AsyncOutputs[Sent]], to: str | None = ..., *, key_serializer: _Serializer[Any] | str = ..., value_serializer: Serde[Sent], **options: Unpack[_AioProcessOptions]) -> Report: ...
 @overload
@@ -595,7 +612,8 @@ class _AioGroupConsumerOptions(keywords.MemberOptions, total=False):
     on_lost: Handler | None
 
 @overload
-def aio_group_consumer(self: aio.ConsumerGroup[GroupK, GroupV], **options: Unpack[_AioGroupConsumerOptions]) -> aio.Consumer[GroupK, GroupV]: ...
+def aio_group_consumer(self: aio.ConsumerGroup[GroupK, GroupV], **options: Unpack[_AioGroupConsumerOptions]) -> aio.Consumer[GroupK, GroupV]:
+    "Create a consumer that joins the group at its first poll.\n\nThe rebalance listeners can be plain functions or coroutine functions, and run in the event loop. See\n`Consumer.subscribe()`.\n\nArgs:\n    config: Consumer options by their Kafka names, which override those of the group.\n    on_assigned: Called after partitions are assigned to the consumer.\n    on_revoked: Called before partitions are revoked.\n    on_lost: Called when the consumer was removed from the group. Defaults to `on_revoked`.\n    **options: Consumer options as keywords, which override those of the group.\n\nReturns:\n    The new consumer."
 @overload
 def aio_group_consumer(self: aio.ConsumerGroup[GroupK, GroupV], *, value_deserializer: Literal["str"], **options: Unpack[_AioGroupConsumerOptions]) -> aio.Consumer[GroupK, str]: ...
 @overload
@@ -626,7 +644,8 @@ class _AioGroupRunOptions(keywords.MemberOptions, total=False):
     dead_letters: str | None
 
 @overload
-async def aio_group_run(self: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], **options: Unpack[_AioGroupRunOptions]) -> Report: ...
+async def aio_group_run(self: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, GroupV]], Any], **options: Unpack[_AioGroupRunOptions]) -> Report:
+    "Call a handler for every record and commit the offsets of the handled records.\n\nProcessing is at-least-once and ordered within each partition. It continues until `stop()` is called,\nan error occurs or the task is cancelled. Cancellation also cancels the running handlers. In each\ncase, finished records are committed and the members leave the group. SIGTERM lets the running handlers\nfinish, and then raises SystemExit from the event loop.\n\nArgs:\n    handler: A coroutine function that is called with each record. A plain function also works, but\n        blocks the event loop while it runs.\n    workers: The number of group members to run, each in its own task.\n    on_error: What to do if the handler raises an exception. `\"raise\"` stops all workers and raises\n        it. `\"skip\"` continues with the next record. A function or coroutine function is called with\n        `(record, exception)`, and the record is skipped unless it raises. A record that cannot be\n        deserialized is treated the same way, with its key and value as bytes.\n    retries: How many more times to call the handler for a record after it raises an exception. The\n        later records of its partition wait meanwhile.\n    backoff: The delay before the first retry, as seconds, a `timedelta` or a string such as `\"2s\"`.\n        It doubles with each retry, up to `max_backoff`.\n    max_backoff: The longest delay. Defaults to one minute.\n    dead_letters: A topic for the records that still fail or cannot be deserialized, after which the\n        run continues. It is created if necessary. Each dead letter has the original bytes, and\n        headers that describe the error. An `on_error` function is called first.\n    stop_at_end: Whether to return once all records that existed at the start are handled.\n    **options: Consumer options, which override those of the group.\n\nReturns:\n    The throughput and latency of the run.\n\nRaises:\n    IllegalStateError: `run()` is already running on this object.\n    ConfigError: An argument is invalid.\n\nExample:\n    ```python\n    async def handle(record):\n        print(record.value)\n\n    await cluster.consumer_group(\"billing\", [\"orders\"]).run(handle, workers=4)\n    ```"
 @overload
 async def aio_group_run(self: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[Record[GroupK, str]], Any], *, value_deserializer: Literal["str"], **options: Unpack[_AioGroupRunOptions]) -> Report: ...
 @overload
@@ -657,7 +676,8 @@ class _AioGroupRunBatchesOptions(keywords.MemberOptions, total=False):
     dead_letters: str | None
 
 @overload
-async def aio_group_run_batches(self: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[list[Record[GroupK, GroupV]]], Any], **options: Unpack[_AioGroupRunBatchesOptions]) -> Report: ...
+async def aio_group_run_batches(self: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[list[Record[GroupK, GroupV]]], Any], **options: Unpack[_AioGroupRunBatchesOptions]) -> Report:
+    "Call a handler with lists of records, like `streamlog.ConsumerGroup.run_batches()`.\n\n`handler` and `on_error` may be coroutine functions. The run ends in the same ways as `run()`.\n\nReturns:\n    The throughput and latency of the run."
 @overload
 async def aio_group_run_batches(self: aio.ConsumerGroup[GroupK, GroupV], handler: Callable[[list[Record[GroupK, str]]], Any], *, value_deserializer: Literal["str"], **options: Unpack[_AioGroupRunBatchesOptions]) -> Report: ...
 @overload
@@ -679,7 +699,8 @@ class _AioShareGroupConsumerOptions(keywords.ShareConsumerOptions, total=False):
     config: Mapping[str, Any] | None
 
 @overload
-def aio_share_group_consumer(self: aio.ShareGroup[GroupK, GroupV], **options: Unpack[_AioShareGroupConsumerOptions]) -> aio.ShareConsumer[GroupK, GroupV]: ...
+def aio_share_group_consumer(self: aio.ShareGroup[GroupK, GroupV], **options: Unpack[_AioShareGroupConsumerOptions]) -> aio.ShareConsumer[GroupK, GroupV]:
+    "Create a consumer of the group's topics. Close it, or use it with `async with`."
 @overload
 def aio_share_group_consumer(self: aio.ShareGroup[GroupK, GroupV], *, value_deserializer: Literal["str"], **options: Unpack[_AioShareGroupConsumerOptions]) -> aio.ShareConsumer[GroupK, str]: ...
 @overload
@@ -702,11 +723,14 @@ class _AioShareGroupRunOptions(keywords.ShareConsumerOptions, total=False):
     workers: int
     on_error: str | Callable[[Job, Exception], Any]
     retries: int | None
-    backoff: float | str | timedelta
+    backoff: Seconds
+    max_backoff: Seconds | None
+    timeout: Seconds | None
     dead_letters: str | None
 
 @overload
-async def aio_share_group_run(self: aio.ShareGroup[GroupK, GroupV], handler: Callable[[Job[GroupK, GroupV]], Any], **options: Unpack[_AioShareGroupRunOptions]) -> Report: ...
+async def aio_share_group_run(self: aio.ShareGroup[GroupK, GroupV], handler: Callable[[Job[GroupK, GroupV]], Any], **options: Unpack[_AioShareGroupRunOptions]) -> Report:
+    "Call `handler(job)` for every job, like `streamlog.ShareGroup.run`, with a task for each worker.\n\n`handler` and `on_error` may be coroutine functions. Plain functions block the event loop while they\nrun. Cancellation also cancels the running handlers, whose jobs return to the group without counting\nan attempt. SIGTERM lets them finish, and then raises SystemExit from the event loop. A handler that\nexceeds `timeout` is cancelled at its current `await`, and its job counts as failed.\n\nReturns:\n    The throughput and latency of the run."
 @overload
 async def aio_share_group_run(self: aio.ShareGroup[GroupK, GroupV], handler: Callable[[Job[GroupK, str]], Any], *, value_deserializer: Literal["str"], **options: Unpack[_AioShareGroupRunOptions]) -> Report: ...
 @overload

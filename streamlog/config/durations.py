@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Any, Final
 
 from streamlog.errors import ConfigError
 
@@ -57,7 +57,7 @@ def duration_ms(given: object, option: str, given_ms: Duration | None = None, *,
     return ms
 
 
-def in_unit_of(option: str, value: object) -> object:
+def in_unit_of(option: str, value: object) -> Any:
     """Convert a `timedelta` or a string with a unit to the unit of a duration option. Return others unchanged.
 
     Raises:

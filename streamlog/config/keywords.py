@@ -485,10 +485,14 @@ class ShareGroupOptions(ShareConsumerOptions, total=False):
     """Time without a heartbeat after which a Kafka client is removed from the group."""
     heartbeat_interval_ms: Duration | None
     """Interval between the heartbeats of Kafka clients."""
+    delete_finished: bool | None
+    """Delete the finished start of each partition, except records that another group has yet to read."""
     share_auto_offset_reset: Literal["earliest", "latest", "none"] | str | None
     """Another name for `auto_offset_reset`."""
     errors_deadletterqueue_topic_name: str | None
     """Another name for `dead_letters`."""
+    streamlog_delete_finished: bool | None
+    """Another name for `delete_finished`."""
     share_delivery_count_limit: int | None
     """Another name for `delivery_count_limit`."""
     share_heartbeat_interval_ms: Duration | None

@@ -10,6 +10,7 @@ from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.connectors import ConnectorInfo
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.timeouts import milliseconds
+from streamlog.config.durations import Seconds
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD
 from streamlog.connectors.running.connector import PAUSED
 from streamlog.connectors.running.positions import keep_paused, paused_connectors, stored_positions
@@ -29,7 +30,7 @@ class Control:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
 
-    def status(self, timeout: float = 10.0) -> list[ConnectorInfo]:
+    def status(self, timeout: Seconds = 10.0) -> list[ConnectorInfo]:
         ms_max = milliseconds("status", timeout, STATUS_MS_MAX)
         reports = [
             status for some in ask_workers(self._cluster, {"verb": "status"}, ms_max) for status in some

@@ -12,7 +12,7 @@ from streamlog.client.cluster.internals import AsyncCluster, blocking_of
 from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.suggestions import unknown_argument
-from streamlog.config.durations import duration_ms
+from streamlog.config.durations import Duration, duration_ms, in_unit_of
 from streamlog.errors import ConfigError, IllegalStateError
 from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
@@ -68,11 +68,11 @@ class Streams(SuggestsNames):
         exactly_once: bool = True,
         on_error: Any = "raise",
         dead_letters: str | None = None,
-        commit_interval_ms: int = 100,
+        commit_interval_ms: Duration = 100,
         commit_records: int = 100_000,
         store: str = "memory",
         state_dir: str | None = None,
-        session_timeout_ms: int = 10_000,
+        session_timeout_ms: Duration = 10_000,
         idle_timeout: object = None,
         input_delay: object = None,
     ) -> None:
@@ -128,11 +128,11 @@ class Streams(SuggestsNames):
             isolation_level="read_committed" if exactly_once else "read_uncommitted",
             on_error=on_error,
             dead_letters=dead_letters,
-            commit_interval_ms=commit_interval_ms,
+            commit_interval_ms=in_unit_of("ms", commit_interval_ms),
             commit_records=commit_records,
             on_disk=store == "disk",
             state_dir=state_dir,
-            session_timeout_ms=session_timeout_ms,
+            session_timeout_ms=in_unit_of("ms", session_timeout_ms),
             idle_timeout_ms=None if idle_timeout is None else duration_ms(idle_timeout, "idle_timeout"),
             input_delay_ms=0 if input_delay is None else duration_ms(input_delay, "input_delay"),
         )

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeVar, overload
 
-from streamlog.config.durations import duration_ms
+from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.arguments import described
@@ -229,7 +229,7 @@ class Table(SuggestsNames, Generic[K, V]):
             return window_values(self)
         return self.program.stream(self.node, self.key_format, self.value_format)
 
-    def emit(self, when: str, *, idle: object = None, idle_ms: int | None = None) -> Table[K, V]:
+    def emit(self, when: str, *, idle: object = None, idle_ms: Duration | None = None) -> Table[K, V]:
         """Choose when a windowed aggregation emits its results.
 
         Args:

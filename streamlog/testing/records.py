@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.timeouts import milliseconds
+from streamlog.config.durations import Seconds
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
@@ -57,7 +58,7 @@ def read_records(cluster: Cluster, topic: str) -> list[Record]:
 
 
 def wait_for_records(
-    cluster: Cluster, topic: str, wanted: int | Callable[[Record], object] = 1, timeout: float = 10.0
+    cluster: Cluster, topic: str, wanted: int | Callable[[Record], object] = 1, timeout: Seconds = 10.0
 ) -> list[Record]:
     """Wait until a topic has the wanted committed records, and return them.
 

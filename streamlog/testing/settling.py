@@ -35,6 +35,7 @@ from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.timeouts import milliseconds
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.remote_clients.access_control import Operation, ResourceType
+from streamlog.config.durations import Seconds
 from streamlog.core.cluster.cluster_image import (
     CONSUMER_OFFSETS_TOPIC,
     SCHEDULE_PREFIX,
@@ -117,7 +118,7 @@ class NotSettledError(AssertionError):
         self.stuck = stuck
 
 
-def settle(cluster: Cluster, timeout: float = 10.0, groups: str | Iterable[str] | None = None) -> None:
+def settle(cluster: Cluster, timeout: Seconds = 10.0, groups: str | Iterable[str] | None = None) -> None:
     """Wait until every consumer group has its assignment and has read and committed all records.
 
     The call also waits for the pending records of producers in this process. Unless it is named in `groups`,

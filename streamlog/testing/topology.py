@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
+from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -12,9 +13,9 @@ from msgspec.structs import replace
 from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.record_sizes import RECORD_BYTES_MAX, any_size
 from streamlog.client.serde import resolve_serializer
-from streamlog.config.durations import duration_ms
+from streamlog.config.durations import Duration, duration_ms
 from streamlog.errors import SerializationError
-from streamlog.record import Record, TopicPartition
+from streamlog.record import HeadersLike, Record, TopicPartition
 from streamlog.streams.rows.formats import ComputedKeys, Format, uses_registry
 from streamlog.streams.running.run_state import close_engine, create_engine
 from streamlog.streams.running.topics import input_formats, input_key_formats
@@ -99,10 +100,10 @@ class TopologyDriver:
         topic: str,
         value: Any = None,
         key: Any = None,
-        timestamp: int | None = None,
+        timestamp: int | datetime | None = None,
         partition: int | None = None,
         run: bool = True,
-        headers: Iterable[tuple[str, bytes | None]] | None = None,
+        headers: HeadersLike | None = None,
     ) -> None:
         """Write a record to an input topic and process it.
 
@@ -113,11 +114,11 @@ class TopologyDriver:
             key: The key. Bytes and `None` are written unchanged. If the application reads this topic's keys
                 as `"int64"` or `"msgpack"`, or with a custom `Serde`, a key that fits is serialized that way.
                 Otherwise strings are encoded as UTF-8, so they can hold JSON text, and other values as JSON.
-            timestamp: The record's timestamp, in milliseconds. Defaults to the driver's current time.
+            timestamp: The record's timestamp, as for `Producer.send`. Defaults to the driver's current time.
             partition: The partition to write to. By default the producer chooses it.
             run: If false, do not process the record until `run` is called. Use this to give the application
                 several records together.
-            headers: The record's headers, as `(name, value)` pairs.
+            headers: The record's headers, as a dict or `(name, value)` pairs.
         """
         self._producer.send(
             topic,
@@ -200,7 +201,7 @@ class TopologyDriver:
             self._read[TopicPartition(topic, record.partition)] = record.offset + 1
         return found
 
-    def advance(self, by: object = None, *, by_ms: int | None = None) -> None:
+    def advance(self, by: object = None, *, by_ms: Duration | None = None) -> None:
         """Advance the wall clock and fire the timers that become due.
 
         Args:

@@ -7,6 +7,7 @@ overloads of each method that is decorated with `typed_as`.
 from __future__ import annotations
 
 import ast
+import json
 import re
 import textwrap
 from collections.abc import Collection, Iterator
@@ -166,7 +167,7 @@ def keywords() -> str:
 
 SIGNATURES_HEAD = f"""# {GENERATED}
 # mypy: disable-error-code="overload-overlap"
-# ruff: noqa: E501, F401
+# ruff: noqa: E501
 # fmt: off
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Mapping
@@ -310,6 +311,8 @@ def overloads(full_name: str, function: ast.FunctionDef | ast.AsyncFunctionDef) 
     parameters = function.args.args[1:]
     required = len(parameters) - len(function.args.defaults)
     define = "async def" if isinstance(function, ast.AsyncFunctionDef) else "def"
+    # Editors show the docstring of the first overload for all of them, and do not find the method's own.
+    body = f"\n    {json.dumps(ast.get_docstring(function))}"
     for (key, value), (serializers, result) in product(combinations(method), outputs(name, bool(prefix))):
         types, sent = f"{key.type}, {value.type}", ", Sent" * (name == "share_group")
         if key.type == "Any":
@@ -326,7 +329,8 @@ def overloads(full_name: str, function: ast.FunctionDef | ast.AsyncFunctionDef) 
         if returned != "Report":
             returned = f"{prefix}{returned}[{types}{sent}]"
         yield "@overload"
-        yield f"{define} {full_name}({', '.join(listed)}, **options: Unpack[{options}]) -> {returned}: ..."
+        yield f"{define} {full_name}({', '.join(listed)}, **options: Unpack[{options}]) -> {returned}:{body}"
+        body = " ..."
 
 
 def signatures() -> str:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+from streamlog.config.durations import Duration, in_unit_of
 from streamlog.errors import BrokerIdNotRegisteredError, ConfigError, UnsupportedOperationError
 
 if TYPE_CHECKING:
@@ -174,7 +175,7 @@ class BrokerHandle:
         """
         self._owner().fill_disk(self.id, full)
 
-    def slow_disk(self, ms: int) -> None:
+    def slow_disk(self, ms: Duration) -> None:
         """Simulate a slow disk by delaying every storage commit of this broker.
 
         Args:
@@ -184,6 +185,7 @@ class BrokerHandle:
             ConfigError: `ms` is not an integer in that range.
             IllegalStateError: The broker is not running.
         """
+        ms = in_unit_of("ms", ms)
         if isinstance(ms, bool) or not isinstance(ms, int) or not 0 <= ms <= 60_000:
             raise ConfigError(
                 f"invalid ms={ms!r} for slow_disk(): expected an integer from 0 to 60000",

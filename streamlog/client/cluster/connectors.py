@@ -9,6 +9,8 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from streamlog.config.durations import Seconds
+
 CONTROL: Final = "streamlog.connectors.control"
 
 
@@ -57,7 +59,7 @@ class Connectors(Protocol):
     another connection to Apache Kafka.
     """
 
-    def status(self, timeout: float = 10.0) -> list[ConnectorInfo]:
+    def status(self, timeout: Seconds = 10.0) -> list[ConnectorInfo]:
         """List the connectors: sources first, then by name.
 
         Args:

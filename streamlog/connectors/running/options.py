@@ -7,9 +7,12 @@ from typing import Any
 
 import msgspec
 
+from streamlog.config.durations import in_unit_of
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
 from streamlog.record import Record
+
+_DURATIONS = ("errors_retry_timeout", "errors_retry_delay_max_ms")
 
 
 class Options(msgspec.Struct, frozen=True, kw_only=True):
@@ -45,7 +48,9 @@ def parsed(name: str, given: dict[str, Any]) -> Options:
             near = closest(option, known)
             hint = f"did you mean {near!r}?" if near else f"valid options: {', '.join(known)}"
             raise _invalid(name, option, value, hint)
-    options = Options(**given)
+    options = Options(
+        **{**given, **{key: in_unit_of("ms", given[key]) for key in _DURATIONS if key in given}}
+    )
     for option in ("transform", "predicate"):
         value = getattr(options, option)
         if value is not None and not callable(value):

@@ -19,7 +19,7 @@ from operator import sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from streamlog._native import speedups
-from streamlog.config.durations import duration_ms, format_duration
+from streamlog.config.durations import Duration, duration_ms, format_duration
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import running_max
 
@@ -197,7 +197,7 @@ def _split_by_row(
     return WindowSplit([(start, by_start[start]) for start in sorted(by_start)], times[-1], late)
 
 
-def grace_of(grace: object, grace_ms: int | None) -> int:
+def grace_of(grace: object, grace_ms: Duration | None) -> int:
     """Return the grace period in milliseconds, which defaults to 0."""
     return 0 if grace is None and grace_ms is None else duration_ms(grace, "grace", grace_ms)
 
@@ -207,8 +207,8 @@ def tumbling(
     grace: object = None,
     keep: object = "1d",
     *,
-    size_ms: int | None = None,
-    grace_ms: int | None = None,
+    size_ms: Duration | None = None,
+    grace_ms: Duration | None = None,
 ) -> TimeWindows:
     """Define consecutive, non-overlapping windows of a fixed size. All durations are in stream time.
 
@@ -235,9 +235,9 @@ def hopping(
     grace: object = None,
     keep: object = "1d",
     *,
-    size_ms: int | None = None,
-    advance_ms: int | None = None,
-    grace_ms: int | None = None,
+    size_ms: Duration | None = None,
+    advance_ms: Duration | None = None,
+    grace_ms: Duration | None = None,
 ) -> TimeWindows:
     """Define overlapping windows of a fixed size that start at regular intervals.
 

@@ -22,7 +22,7 @@ from itertools import accumulate
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any
 
-from streamlog.config.durations import duration_ms, format_duration
+from streamlog.config.durations import Duration, duration_ms, format_duration
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.rows.windows import Windows, grace_of
 from streamlog.streams.tasks.stream_time import UNLIMITED
@@ -92,8 +92,8 @@ class session(KeyWindows):
         grace: object = None,
         keep: object = "1d",
         *,
-        gap_ms: int | None = None,
-        grace_ms: int | None = None,
+        gap_ms: Duration | None = None,
+        grace_ms: Duration | None = None,
     ) -> None:
         self.size_ms = duration_ms(gap, "gap", gap_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)
@@ -152,8 +152,8 @@ class sliding(KeyWindows):
         grace: object = None,
         keep: object = "1d",
         *,
-        size_ms: int | None = None,
-        grace_ms: int | None = None,
+        size_ms: Duration | None = None,
+        grace_ms: Duration | None = None,
     ) -> None:
         self.size_ms = duration_ms(size, "size", size_ms, least_ms=1)
         self.grace_ms = grace_of(grace, grace_ms)

@@ -277,7 +277,7 @@ def test_only_bytes_and_none_are_accepted_without_a_serializer(
 
 @pytest.mark.parametrize(
     "headers",
-    ["ab", b"ab", 7, [("a",)], [("a", "b")], [(b"a", b"b")], [("a", b"b", b"c")], ["ab"], [("\ud800", b"x")]],
+    ["ab", b"ab", 7, [("a",)], [("a", 7.5)], [(b"a", b"b")], [("a", b"b", b"c")], ["ab"], [("\ud800", b"x")]],
 )
 def test_invalid_headers_are_rejected(cluster: Cluster, single: Topic, headers: object) -> None:
     with cluster.producer() as producer:
