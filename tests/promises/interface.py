@@ -320,7 +320,7 @@ def told(action: argparse.Action) -> str:
         return "switch"
     is_needed = action.required if action.option_strings else action.nargs in (None, "+")
     kinds = {None: "a value", "?": "a value or none", "*": "any values", "+": "values", "...": "the rest"}
-    takes = kinds[action.nargs]
+    takes = kinds.get(action.nargs, f"{action.nargs} values")
     default = None if action.default is argparse.SUPPRESS else action.default
     return f"{takes}, {NEEDED}" if is_needed else f"{takes}, else {Shown(default)!r}"
 
