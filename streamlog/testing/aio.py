@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.aio.cluster import with_blocking
 from streamlog.aio.waiting import Workers
 from streamlog.client.cluster.cluster import Cluster as BlockingCluster
+from streamlog.config.durations import Seconds
 from streamlog.record import Record
 from streamlog.testing import assertions, records, settling
 
@@ -23,7 +24,7 @@ __all__ = ["assert_records", "read_records", "settle", "wait_for_records"]
 
 
 async def settle(
-    cluster: Cluster | BlockingCluster, timeout: float = 10.0, groups: str | Iterable[str] | None = None
+    cluster: Cluster | BlockingCluster, timeout: Seconds = 10.0, groups: str | Iterable[str] | None = None
 ) -> None:
     """Wait until every consumer group has read and committed all records.
 
@@ -44,7 +45,7 @@ async def wait_for_records(
     cluster: Cluster | BlockingCluster,
     topic: str,
     wanted: int | Callable[[Record], object] = 1,
-    timeout: float = 10.0,
+    timeout: Seconds = 10.0,
 ) -> list[Record]:
     """Wait until a topic has the wanted committed records, and return them.
 

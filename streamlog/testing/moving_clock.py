@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from streamlog.config.durations import Seconds, parse_duration
 from streamlog.core.cluster.cluster_image import SHARE_STATE_TOPIC
 from streamlog.errors import ConfigError
 from streamlog.runtime import ThreadedRuntime
@@ -64,15 +65,17 @@ class MovingClock:
         """Return the wall-clock time in milliseconds since the epoch."""
         return self.wall_ns() // 1_000_000
 
-    def advance(self, seconds: float) -> None:
+    def advance(self, seconds: Seconds) -> None:
         """Move the monotonic and wall-clock times ahead immediately, and wake the clusters' timers.
 
         Args:
-            seconds: The amount of time to skip.
+            seconds: The time to skip, as seconds, a `timedelta` or a string such as `"8d"`.
 
         Raises:
             ConfigError: `seconds` is negative or not a number.
         """
+        if (ms := parse_duration(seconds)) is not None:
+            seconds = ms / 1000
         if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not seconds >= 0:
             raise ConfigError(
                 f"invalid seconds={seconds!r} for advance(): expected a number >= 0; "

@@ -41,7 +41,7 @@ POLL_MS: Final = 50
 class KafkaClock(MovingClock):
     """The clock of a real cluster. It cannot be moved, so a test that tries is skipped."""
 
-    def advance(self, seconds: float) -> NoReturn:
+    def advance(self, seconds: object) -> NoReturn:
         """Skip the test."""
         pytest.skip("cannot advance the clock of a real Kafka cluster")
 

@@ -31,6 +31,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
+from streamlog.config.durations import Duration, in_unit_of
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
     ConfigError,
@@ -212,7 +213,7 @@ class Faults:
         """
         return self._add(self._rule("lose answer" if after else "drop", api, topic, _count("times", times)))
 
-    def delay(self, api: str, ms: int, topic: str | None = None) -> Fault:
+    def delay(self, api: str, ms: Duration, topic: str | None = None) -> Fault:
         """Delay all matching requests until `clear` is called.
 
         For a Kafka client, later requests on the same connection have to wait too.
@@ -228,7 +229,7 @@ class Faults:
         Raises:
             ConfigError: `api` or `ms` is invalid.
         """
-        return self._add(self._rule("delay", api, topic, ms=_count("ms", ms)))
+        return self._add(self._rule("delay", api, topic, ms=_count("ms", in_unit_of("ms", ms))))
 
     def drop_connections(self) -> int:
         """Close all connections of Kafka clients.

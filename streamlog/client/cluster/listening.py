@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from streamlog.client.cluster.queues import SHARE_GROUP
+from streamlog.config.durations import in_unit_of
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -73,6 +74,7 @@ class ListenerMixin:
             ```
         """
         self._check_open()
+        options = {name: in_unit_of(name, value) for name, value in options.items()}
         listener = self._admin.listen(host, port, {**self._listener_defaults, **options})
         cast("Any", listener).dead_letters.write = self._write_dead_letters
         return listener
