@@ -68,6 +68,7 @@ nav:
   - How-to guides:
       - Add a worker: how-to/add-a-worker.md
       - Run background jobs in a queue: queues.md
+      - Run jobs from Django and FastAPI: how-to/jobs-in-django-and-fastapi.md
       - Retry and handle dead letters: how-to/retry-and-dead-letters.md
       - Keep a read model: how-to/keep-a-read-model.md
       - Event sourcing: how-to/event-sourcing.md
