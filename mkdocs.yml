@@ -120,6 +120,7 @@ nav:
           - api/producer.md
           - api/consumer.md
           - api/queues.md
+          - api/event-stores.md
           - api/aio.md
           - api/testing.md
           - api/streams.md

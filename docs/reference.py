@@ -51,7 +51,7 @@ STREAMLOG_ONLY = {
         "inbox_requests_max",
         "allow_network_fs",
     },
-    "topic": set(),
+    "topic": {"event_store"},
     "producer": set(),
     "consumer": {"stop_at_end"},
     "share group": set(),
