@@ -132,7 +132,7 @@ nav:
       - Options: options.md
       - Errors: errors.md
       - Pitfalls and warnings: pitfalls.md
-      - Metrics: metrics.md
+      - Metrics, Prometheus and OpenTelemetry: metrics.md
       - Performance: performance.md
       - differences-from-kafka.md
       - Changelog: repository/CHANGELOG.md
