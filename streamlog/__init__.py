@@ -156,6 +156,8 @@ _LAZY_IMPORTS = {
     "connect": "streamlog.backends.connecting",
     "dbapi": "streamlog.dbapi",
     "mirror": "streamlog.connectors.mirror.mirror_run",
+    "otel": "streamlog.otel",
+    "prometheus": "streamlog.prometheus",
     "serde": "streamlog.client",
     "vacuum": "streamlog.maintenance.vacuum",
     **dict.fromkeys(
