@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, Literal, overload
 
 from streamlog.config import TopicConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS, TOPIC_DEFAULTS
+from streamlog.core.cluster.topic_changes import EVENT_STORE
 from streamlog.errors import ConfigError, InvalidReplicationFactorError
 
 if TYPE_CHECKING:
@@ -48,9 +49,12 @@ def different_options(
     An override also matches the value that the topic was created with. Options without effect are ignored.
     """
     image, defaults = backend.topic(topic), backend.config
+    requested = {**image.config, **overrides}
+    if EVENT_STORE not in overrides:
+        requested.pop(EVENT_STORE, None)  # it would hide a requested retention limit
     effective, original, wanted = (
         TopicConfig.with_overrides(config, defaults)
-        for config in (image.config, (image.original or image).config, {**image.config, **overrides})
+        for config in (image.config, (image.original or image).config, requested)
     )
     ineffective = TopicConfig.without_effect(overrides)
     fields = [(option, option.replace(".", "_")) for option in overrides if option not in ineffective]

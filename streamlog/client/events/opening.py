@@ -13,6 +13,7 @@ from streamlog.client.cluster.options import topic_overrides
 from streamlog.client.events.event_store import EventStore, partition_of
 from streamlog.client.events.reading import index_progress
 from streamlog.client.retrying import TRANSIENT_ERRORS
+from streamlog.config import TopicConfig
 from streamlog.core.cluster.topic_changes import EVENT_STORE, is_event_store, validate_topic_name
 from streamlog.errors import ConfigError, StreamlogError, TopicAlreadyExistsError, UnsupportedOperationError
 from streamlog.errors.wording import plural
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
 INDEX_POLL_MS: Final = 5
 INDEX_STALLED_MS: Final = 5_000
-"""How long to wait for an index that does not grow. Reads are correct without it, only slower."""
+"""The longest wait for an index that does not grow. Reads are correct without it, only slower."""
 
 
 def open_event_store(
@@ -49,18 +50,26 @@ def open_event_store(
     overrides = {**topic_overrides(config), **topic_overrides(options)}
     if overrides.pop(EVENT_STORE, "true") != "true":
         raise ConfigError("event_store() cannot be used with event.store=false", option="event_store")
+    declared = {**overrides, **_declaration(overrides)}
+    if (contradiction := TopicConfig.inherited(backend.config).contradiction(declared)) is not None:
+        raise contradiction
     if validate_topic_name(name) not in backend.topics and not backend.directory.read_only:
         with suppress(TopicAlreadyExistsError):
-            cluster.create_topic(name, partitions, replication_factor, {**overrides, EVENT_STORE: "true"})
+            cluster.create_topic(name, partitions, replication_factor, declared)
     check_declaration(cluster, name, partitions, replication_factor, overrides)
     is_converted = not is_event_store(backend.topic(name).config)
     if is_converted:
         backend.check_may_write(f"turning topic {name!r} into an event store")
-        backend.alter_topic(name, {EVENT_STORE: "true"})
+        backend.alter_topic(name, _declaration(backend.topic(name).config))
     if not backend.directory.read_only:
         _await_index(backend, name, is_started=is_converted)
     _warn_of_missing_events(backend, name, is_converted=is_converted)
     return store
+
+
+def _declaration(overrides: Mapping[str, str]) -> dict[str, str]:
+    """Return the options that make a topic an event store. Its retention is stated for the tools that list it."""
+    return {"retention.ms": overrides.get("retention.ms", "-1"), EVENT_STORE: "true"}
 
 
 def _await_index(backend: LogBackend, name: str, *, is_started: bool) -> None:

@@ -112,7 +112,11 @@ def test_changes_that_would_lose_events_are_rejected(kind, tmp_path):
             with pytest.raises(ConfigError, match="event store keeps every record"):
                 topic.alter_config(**options)
             with pytest.raises(ConfigError, match="event store keeps every record"):
-                cluster.event_store("new", **options)
+                cluster.event_store("t", **options)
+            with pytest.raises(ConfigError, match="event store keeps every record"):
+                cluster.create_topic("new", event_store=True, **options)
+            with pytest.raises(TopicAlreadyExistsError):
+                cluster.create_topic("t", exist_ok=True, **options)
             cluster.create_topic(f"old-{number}", **options)
             with pytest.raises(ConfigError, match="event store keeps every record"):
                 cluster.event_store(f"old-{number}")
