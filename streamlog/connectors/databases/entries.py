@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
@@ -35,8 +34,6 @@ _TRUNCATION: Final = ("__op", TRUNCATED)
 _TABLE_FIELD: Final = TABLE.encode()
 
 Fields = dict[str, Any]
-OnReplaced = Callable[[Record], object] | None
-"""A function to call with a record in which bytes that are not UTF-8 become U+FFFD."""
 
 
 class RowEntry(msgspec.Struct, gc=False):
@@ -87,12 +84,7 @@ class RowEntry(msgspec.Struct, gc=False):
         return _object(dict(self.record.headers).get(NEW_KEY) or b"", DECODER)
 
 
-class ReplacementWarner:
-    def __call__(self, record: Record) -> None:
-        pass
-
-
-def fields_of(record: Record, decoder: Any, on_replaced: OnReplaced = None) -> Fields:
+def fields_of(record: Record, decoder: Any) -> Fields:
     """Return a record's columns: the fields of a JSON object, or else its headers and its value as text."""
     fields = _object(record.value or b"", decoder)
     if fields is not None:
