@@ -26,6 +26,7 @@ from zlib import crc32
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
@@ -58,7 +59,7 @@ class _Surroundings(NamedTuple):
 
 
 def query(
-    url: str, select: str, *, column: str = ID, key: str | None = None, settle_ms: int = 1_000
+    url: str, select: str, *, column: str = ID, key: str | None = None, settle_ms: Duration = 1_000
 ) -> QuerySource:
     """Create a source that polls for new rows and emits them as JSON objects.
 
@@ -77,7 +78,13 @@ def query(
         raise ConfigError(
             "select=''; allowed: a table name or a SELECT statement", option="select", value=select
         )
-    return QuerySource(database_for(url), select.strip().rstrip(";"), column, key or column, settle_ms)
+    return QuerySource(
+        database_for(url),
+        select.strip().rstrip(";"),
+        column,
+        key or column,
+        in_unit_of("settle_ms", settle_ms),
+    )
 
 
 class QuerySource:
