@@ -319,6 +319,9 @@ class TopicOptions(_IgnoredByTopics, total=False):
     """Maximum delay before a write is synced to disk."""
     flush_messages: int
     """Number of records after which a partition is synced to disk."""
+    event_store: bool | None
+    """Index the records by key and keep all of them, whatever the cluster's defaults are. `cluster.event_store` sets
+    this, and it cannot be unset."""
 
 
 class ProducerOptions(_IgnoredByClients, total=False):

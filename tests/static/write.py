@@ -180,6 +180,7 @@ from typing_extensions import TypeVar, Unpack
 from streamlog import aio
 from streamlog.aio.consumer_calls import Handler
 from streamlog.client.consuming.consumer import Consumer
+from streamlog.client.events.event_store import EventStore
 from streamlog.client.groups.consumer_group import ConsumerGroup
 from streamlog.client.producing.producer import Producer
 from streamlog.client.queues.job import Job
@@ -205,6 +206,7 @@ _Untyped: TypeAlias = Literal["json", "msgpack", "schema"] | None
 _Data: TypeAlias = bytes | bytearray | memoryview | None
 _Serializer: TypeAlias = Serde[V] | Callable[[V], _Data] | _ConfluentSerde | _Untyped
 _Deserializer: TypeAlias = Serde[V] | Callable[[bytes], V] | _ConfluentSerde | _Untyped
+_TwoWay: TypeAlias = Serde[V] | _Untyped
 _Output: TypeAlias = V | tuple[Any, V | None] | RecordLike[Any, V] | None
 _Outputs: TypeAlias = _Output[V] | Iterable[_Output[V]]
 _AsyncOutputs: TypeAlias = _Outputs[V] | Awaitable[_Outputs[V]] | AsyncIterable[_Output[V]]
@@ -223,6 +225,7 @@ class Method(NamedTuple):
     group: str = ""
     """The class of the group whose types apply unless the call passes deserializers."""
     serde: str = "deserializer"
+    """The suffix of the serde parameters, or "" if they are called `key` and `value`."""
     passed_on: tuple[str, ...] = ()
     """The parameters of another method that `**options` also accepts."""
 
@@ -233,6 +236,7 @@ METHODS = {
     "consumer": Method("ConsumerOptions"),
     "consumer_group": Method("MemberOptions"),
     "share_group": Method("ShareGroupOptions"),
+    "event_store": Method("TopicOptions", serde=""),
     "process": Method("MemberOptions", "ConsumerGroup", passed_on=TO_MEMBER),
     "group_consumer": Method("MemberOptions", "ConsumerGroup"),
     "group_run": Method("MemberOptions", "ConsumerGroup", passed_on=TO_MEMBER),
@@ -243,6 +247,7 @@ METHODS = {
 SOURCES = (
     *("client/cluster/cluster.py", "client/cluster/queues.py", "client/groups/consumer_group.py"),
     *("client/queues/share_group.py", "aio/cluster.py", "aio/group.py", "aio/share_group.py"),
+    "client/cluster/event_stores.py",
 )
 
 
@@ -266,8 +271,8 @@ def source(node: ast.expr | None) -> str:
 
 def sides(method: Method, side: str) -> list[Side]:
     """Return the alternatives for "key" or "value". Only the last accepts any string."""
-    name, variable = f"{side}_{method.serde}", side[0].upper()
-    typed = f"{name}: _{method.serde.capitalize()}[{variable}]"
+    name, variable = f"{side}_{method.serde}".rstrip("_"), side[0].upper()
+    typed = f"{name}: _{method.serde.capitalize() or 'TwoWay'}[{variable}]"
     types = SENT if method.serde == "serializer" else NAMED
     named = [Side(f'{name}: Literal["{word}"]', kind) for word, kind in types.items()]
     if method.group:
@@ -302,7 +307,9 @@ def overloads(full_name: str, function: ast.FunctionDef | ast.AsyncFunctionDef) 
     method, prefix = METHODS[name], "aio." * (name != full_name)
     group = f"{prefix}{method.group}[GroupK, GroupV]"
     own = {key: f"    {key}: Any" for key in method.passed_on} | keyword_parameters(function)
-    own = {key: text for key, text in own.items() if key != "stop_at_end" and "serializer" not in key}
+    own = {
+        key: text for key, text in own.items() if not re.fullmatch(r"stop_at_end|key|value|.*serializer", key)
+    }
     options = f"keywords.{method.options}"
     yield ""
     if own:

@@ -155,3 +155,13 @@ async def in_event_loop() -> None:
         await jobs.run(mail)
         async for job in jobs.consumer():
             assert_type(job, Job[Any, Order])
+
+
+async def event_stores(cluster: streamlog.Cluster, asynchronous: streamlog.aio.Cluster) -> None:
+    orders = cluster.event_store("orders", key="str", value=ORDER, partitions=4, min_insync_replicas=1)
+    history = orders.read("alice")
+    assert_type(history[0].value, Order)
+    assert_type(orders.last("alice"), Record[str, Order] | None)
+    assert_type(orders.append("alice", [Order("alice", 1)], expected=history.version), int)
+    untyped = await asynchronous.event_store("orders", key="int64", value="json")
+    assert_type(await untyped.read(7), streamlog.History[int, Any])
