@@ -60,7 +60,7 @@ def open_event_store(
     is_converted = not is_event_store(backend.topic(name).config)
     if is_converted:
         backend.check_may_write(f"turning topic {name!r} into an event store")
-        backend.alter_topic(name, _declaration(backend.topic(name).config))
+        backend.alter_topic(name, {**_declaration(backend.topic(name).config)})
     if not backend.directory.read_only:
         _await_index(backend, name, is_started=is_converted)
     _warn_of_missing_events(backend, name, is_converted=is_converted)
