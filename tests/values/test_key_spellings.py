@@ -83,7 +83,7 @@ def test_sinks_have_one_spelling_of_a_json_key_across_restarts(cluster, tmp_path
                 worker.sink("search", connectors.search(server.url), "t")
                 worker.sink("lake", connectors.parquet(tmp_path), "t")
                 worker.run(stop_at_end=True)
-            assert caplog.text.count("differ in the order or spacing") == 2 * (key == other)
+            assert caplog.text.count("differ in the order or spacing") == (key == other)
     lines = map(json.loads, b"".join(server.bodies).splitlines())
     actions = [
         (verb, line[verb]["_id"].encode()) for line in lines for verb in line.keys() & {"index", "delete"}
@@ -232,7 +232,7 @@ def test_sinks_keep_the_scale_of_a_protobuf_key(cluster, tmp_path, caplog, price
     cluster.schemas.register("t-key", schema, "PROTOBUF")
     found, keys = sunk(cluster, tmp_path, [({"price": Decimal(price)}, "schema") for price in prices])
     assert (sorted(found), keys) == (expected, [f'{{"price":{price}}}' for price in prices])
-    assert caplog.text.count("have numbers such as") == 2 * warnings
+    assert caplog.text.count("have numbers such as") == warnings
 
 
 def test_map_in_an_undeclared_key_warns_in_arrow(cluster):

@@ -44,7 +44,7 @@ class KeyScales:
             pitfalls.warn(
                 "key-spellings-differ",
                 f"the keys of {topic} have numbers such as {pair[0]} and {pair[1]}",
-                "equal numbers of different types or scales can be different keys in the destination",
+                "Equal numbers of different types or scales can be different keys in the destination",
                 count=0,
                 remedy="Write the keys with one scale",
             )
@@ -75,7 +75,7 @@ class KeyScales:
         is_mixed = any(self._traits.setdefault((topic, name), own) != own for name, own in traits.items())
         if is_mixed:
             subject = f"the keys of {topic} have timestamps with different zones or digits"
-            message = f"equal times, such as {match[0]}, can be different keys in the destination"
+            message = f"one is {match[0]}. Equal times can be different keys in the destination"
             pitfalls.warn("key-spellings-differ", subject, message, count=0)
         return match[0]
 
