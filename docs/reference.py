@@ -296,6 +296,8 @@ ADVICE = {
     "InvalidProducerIdMappingError": "Close this producer and create a new one.",
     "InvalidTransactionTimeoutError": "Reduce `transaction_timeout_ms`, or increase `transaction.max.timeout.ms`.",
     "ProducerFencedError": "Close this producer.",
+    "ProducerBusyError": "Keep transactions short, or give each thread its own producer and transactional ID.",
+    "VersionConflictError": "Read the key again, decide again, and append with the new version.",
     "TopologyChangedError": (
         "The message describes the change. Rename the store, or rebuild it with `app.reset(name)`."
     ),
