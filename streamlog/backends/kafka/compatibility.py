@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any, Final
 
-from confluent_kafka import Consumer, Producer, libversion
+# `cimpl` has the original classes, which OpenTelemetry's instrumentation of confluent-kafka replaces in the
+# package. It would trace internal records, and append a header after those that mark a resent copy.
+from confluent_kafka.cimpl import Consumer, Producer, libversion
 
 _CONSUME_IS_SAFE: Final = libversion()[1] >= 0x02_0D_00_00  # librdkafka 2.13
 

@@ -22,8 +22,8 @@ from re import Pattern
 from typing import TYPE_CHECKING, Any, Final
 
 from confluent_kafka import OFFSET_INVALID, KafkaError, KafkaException
-from confluent_kafka import Consumer as Librdkafka
 from confluent_kafka import TopicPartition as KafkaTopicPartition
+from confluent_kafka.cimpl import Consumer as Librdkafka  # never instrumented; see `compatibility`
 
 from streamlog.backends.kafka.commits import KafkaCommits
 from streamlog.backends.kafka.compatibility import ready_messages

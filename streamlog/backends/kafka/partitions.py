@@ -15,9 +15,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
-from confluent_kafka import Consumer, IsolationLevel, KafkaError, KafkaException
+from confluent_kafka import IsolationLevel, KafkaError, KafkaException
 from confluent_kafka import TopicPartition as KafkaTopicPartition
 from confluent_kafka.admin import OffsetSpec
+from confluent_kafka.cimpl import Consumer  # never instrumented; see `compatibility`
 
 from streamlog.backends.kafka.admin import only
 from streamlog.backends.kafka.failures import translated
