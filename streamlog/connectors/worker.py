@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from datetime import timedelta
 from inspect import isasyncgenfunction, iscoroutinefunction
 from typing import TYPE_CHECKING, Any, Final
 
@@ -26,6 +27,7 @@ from streamlog.client.cluster.flow_registry import publish
 from streamlog.client.cluster.internals import is_shared, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.groups.consumer_group import check_letters_unread
+from streamlog.config.durations import Seconds, duration_ms
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of
@@ -291,7 +293,7 @@ class Worker:
             connector.is_ending = connector.kind == "source"
         self._is_ending = True
 
-    def wait(self, timeout: float | None) -> bool:
+    def wait(self, timeout: Seconds | None) -> bool:
         """Block until all connectors have ended.
 
         Args:
@@ -301,6 +303,8 @@ class Worker:
             `True` if all connectors have ended, or `False` if the timeout expired.
         """
         clock = runtime_of(self._cluster).clock
+        if isinstance(timeout, (str, timedelta)):
+            timeout = duration_ms(timeout, "timeout") / 1000
         until_ms = None if timeout is None else clock.monotonic_ms() + int(timeout * 1000)
         while True:
             running = [connector for connector in self._connectors.values() if not connector.has_ended]

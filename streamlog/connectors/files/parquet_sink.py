@@ -22,6 +22,7 @@ from urllib.parse import quote
 
 import msgspec
 
+from streamlog.config.durations import Duration, in_unit_of
 from streamlog.connectors.databases.column_values import json_text, warn_of_text
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, fields_of, hides_key
 from streamlog.connectors.files import parquet_columns
@@ -70,7 +71,7 @@ def parquet(
     by_day: bool = False,
     file_records_max: int = FILES.records_max,
     file_bytes_max: int = FILES.bytes_max,
-    file_ms_max: int = FILES.ms_max,
+    file_ms_max: Duration = FILES.ms_max,
 ) -> LakeSink:
     """Create a sink that writes Parquet files to a directory or bucket.
 
@@ -96,7 +97,7 @@ def parquet(
     bounds = {
         "file_records_max": file_records_max,
         "file_bytes_max": file_bytes_max,
-        "file_ms_max": file_ms_max,
+        "file_ms_max": in_unit_of("ms", file_ms_max),
     }
     for option, value in bounds.items():
         if not isinstance(value, int) or isinstance(value, bool) or value < 1:
