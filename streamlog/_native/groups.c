@@ -29,7 +29,7 @@ static PyObject *number_keys(PyObject *module, PyObject *const *args, Py_ssize_t
 }
 
 /* Return a new reference to a group's result after one more value. `before` is NULL for its first value. */
-static inline PyObject *folded(long operation, PyObject *before, PyObject *value, PyObject *zero) {
+static inline PyObject *reduced(long operation, PyObject *before, PyObject *value, PyObject *zero) {
     if (operation == SUM) return PyNumber_Add(before == NULL ? zero : before, value);
     if (operation == LISTS) {
         PyObject *list = before == NULL ? PyList_New(0) : Py_NewRef(before);
@@ -45,8 +45,8 @@ typedef struct {
     Py_ssize_t count;
 } Group;
 
-/* Fold the values of a column into their groups. Returns 0 on error. */
-static int fold_rows(long operation, PyObject *numbers, PyObject *column, Group *groups, Py_ssize_t size) {
+/* Reduce the values of a column by group. Returns 0 on error. */
+static int reduce_rows(long operation, PyObject *numbers, PyObject *column, Group *groups, Py_ssize_t size) {
     PyObject *zero = PyLong_FromLong(0);
     int is_ok = zero != NULL;
     for (Py_ssize_t row = 0; is_ok && row < PyList_GET_SIZE(numbers) && row < PyList_GET_SIZE(column); row++) {
@@ -60,7 +60,7 @@ static int fold_rows(long operation, PyObject *numbers, PyObject *column, Group 
             groups[number].count++;
         } else {
             Py_INCREF(value);
-            PyObject *result = folded(operation, groups[number].result, value, zero);
+            PyObject *result = reduced(operation, groups[number].result, value, zero);
             Py_DECREF(value);
             Py_XSETREF(groups[number].result, result);
             is_ok = result != NULL;
@@ -70,13 +70,13 @@ static int fold_rows(long operation, PyObject *numbers, PyObject *column, Group 
     return is_ok;
 }
 
-PyDoc_STRVAR(fold_groups_doc,
-             "fold_groups(operation, groups, count, column) -> list | None\n\n"
+PyDoc_STRVAR(reduce_groups_doc,
+             "reduce_groups(operation, groups, count, column) -> list | None\n\n"
              "Return the count, sum, minimum, maximum or list of each group's values, or None if it has none.");
 
-static PyObject *fold_groups(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
+static PyObject *reduce_groups(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
     (void)module;
-    if (nargs != 4) return PyErr_Format(PyExc_TypeError, "fold_groups() takes 4 arguments");
+    if (nargs != 4) return PyErr_Format(PyExc_TypeError, "reduce_groups() takes 4 arguments");
     RETURN_NONE_UNLESS(PyLong_CheckExact(args[0]) && PyLong_CheckExact(args[2]));
     const long operation = PyLong_AsLong(args[0]);
     const Py_ssize_t size = PyLong_AsSsize_t(args[2]);
@@ -86,7 +86,7 @@ static PyObject *fold_groups(PyObject *module, PyObject *const *args, Py_ssize_t
     RETURN_NONE_UNLESS(PyList_GET_SIZE(args[1]) == PyList_GET_SIZE(args[3]));
     Group *groups = PyMem_Calloc((size_t)size, sizeof(Group));
     if (groups == NULL) return PyErr_NoMemory();
-    PyObject *results = fold_rows(operation, args[1], args[3], groups, size) ? PyList_New(size) : NULL;
+    PyObject *results = reduce_rows(operation, args[1], args[3], groups, size) ? PyList_New(size) : NULL;
     for (Py_ssize_t number = 0; number < size; number++) {
         PyObject *result = groups[number].result;
         if (results == NULL) {
@@ -168,7 +168,7 @@ static PyObject *mark_members(PyObject *module, PyObject *const *args, Py_ssize_
 
 PyMethodDef group_functions[] = {
     {"mark_members", (PyCFunction)(void (*)(void))mark_members, METH_FASTCALL, mark_members_doc},
-    {"fold_groups", (PyCFunction)(void (*)(void))fold_groups, METH_FASTCALL, fold_groups_doc},
+    {"reduce_groups", (PyCFunction)(void (*)(void))reduce_groups, METH_FASTCALL, reduce_groups_doc},
     {"number_keys", (PyCFunction)(void (*)(void))number_keys, METH_FASTCALL, number_keys_doc},
     {NULL, NULL, 0, NULL},
 };

@@ -19,7 +19,7 @@ COUNT, SUM, MIN, MAX, LISTS = range(5)
 _REDUCERS: Final[tuple[Callable[[list[Any]], Any], ...]] = (len, sum, min, max)
 
 _number_keys = getattr(speedups, "number_keys", None)
-_reduce_groups = getattr(speedups, "fold_groups", None)
+_reduce_groups = getattr(speedups, "reduce_groups", None)
 
 
 def number_keys(numbers: dict[Any, int], keys: Sequence[object]) -> list[int]:
