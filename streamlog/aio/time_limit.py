@@ -7,6 +7,7 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any
 
 from streamlog.client.groups.worker import SLICE_MS
+from streamlog.client.queues.engine import describe_job
 from streamlog.client.queues.time_limit import report_timeout
 
 if TYPE_CHECKING:
@@ -44,6 +45,9 @@ async def call_with_timeout(run: Run, timeout_ms: int, job: Job) -> Any:
             getattr(task, "uncancel", int)()  # Python 3.10 does not count cancellations
     if timeout is not None:
         raise timeout
+    if now_ms() >= deadline_ms:
+        message = "%s exceeded its timeout but has finished; a handler can be cancelled only while it awaits"
+        run.log.warn("timeouts", message, describe_job(job))
     return result
 
 

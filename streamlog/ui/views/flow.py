@@ -97,7 +97,7 @@ def _queue_node(sampler: Sampler, node: FlowNode) -> Node:
         if report.queue == node.name and report.error is not None:
             color, state, error = "bad", "Unavailable", without_passwords(report.error)
         elif report.queue == node.name:
-            summary = f"{compact(report.waiting or 0)} waiting · {count_of(report.members or 0, 'worker')}"
+            summary = f"queue · {compact(report.waiting or 0)} waiting"
             color, state = ("bad", "No worker") if health.is_unattended(report) else (color, None)
     return Node(node.id, "queue", node.name, summary, icon, color, state, error)
 

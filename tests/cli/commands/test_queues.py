@@ -81,6 +81,9 @@ def test_list_next_to_the_owner(run_process: Any, store: str, shared: bool) -> N
     with streamlog.open(store, sync="off", shared=shared) as cluster, busy_queue(cluster):
         [queue] = run_process("queues", "list", "--json").json
         assert COUNTS.items() <= queue.items()
+        if shared:
+            assert run_process("queues", "purge", "mailers", "--json").json["waiting"] == 6
+            assert cluster.share_group("mailers").status().waiting == 0
         run_process("queues", "delete", "mailers").failed(*((1, "member") if shared else (3, "queues list")))
 
 
