@@ -23,6 +23,7 @@ async def call_with_timeout(run: Run, timeout_ms: int, job: Job) -> Any:
     assert task is not None
     deadline_ms, cancellations = now_ms() + timeout_ms, 0
     timeout: TimeoutError | None = None
+    timer: asyncio.TimerHandle
 
     def check() -> None:
         nonlocal deadline_ms, cancellations, timeout, timer

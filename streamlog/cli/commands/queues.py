@@ -111,7 +111,7 @@ def run_failed(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
         letters = islice(failed_jobs(cluster, name, letter_topic(cluster, name)), arguments.limit)
-        jobs = [
+        jobs: list[dict[str, Any]] = [
             described_failure(letter) | {"key": _text(letter.key), "value": _text(letter.value)}
             for letter in letters
         ]
@@ -155,7 +155,7 @@ def run_scheduled(arguments: argparse.Namespace, terminal: Terminal) -> int:
 
     with reading(arguments) as cluster:
         [name] = _names(cluster, arguments)
-        jobs = [
+        jobs: list[dict[str, Any]] = [
             described_schedule(cluster, job) | {"key": _text(job.key), "value": _text(job.value)}
             for job in islice(cluster.share_group(name).scheduled(), arguments.limit)
         ]

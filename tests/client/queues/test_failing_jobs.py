@@ -43,7 +43,7 @@ def test_retry_and_reject_mean_the_same_in_both_kinds_of_group(cluster, kind):
         raise Retry(after=0) if job.value == b"a" else Reject("no such user")
 
     group = getattr(cluster, kind)("g", ["jobs"])
-    group.run(handle, retries=10, backoff="1h", dead_letters="dead", stop_at_end=True)
+    group.run(handle, retries=10, backoff="1h", max_backoff="2h", dead_letters="dead", stop_at_end=True)
     assert {value: (job["attempts"], job["error"]) for value, job in failures(cluster).items()} == {
         b"a": (11, "Retry: the handler requested a retry"),
         b"b": (1, "Reject: no such user"),
