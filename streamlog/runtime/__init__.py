@@ -238,17 +238,17 @@ class ThreadWaiter:
         return self._lock.acquire(timeout=min(timeout_ms, _WAIT_MS_MAX) / 1000)
 
     if platform.IS_WINDOWS:
-        _wait = wait
+        _wait_once = wait
 
         def wait(self, timeout_ms: int | None) -> bool:
             """Wait in slices in the main thread, because Ctrl-C does not interrupt a wait for a lock."""
             while (timeout_ms is None or timeout_ms > SIGNAL_CHECK_MS) and is_main_thread():
                 begun_ms = SystemClock().monotonic_ms()
-                if self._wait(SIGNAL_CHECK_MS):
+                if self._wait_once(SIGNAL_CHECK_MS):
                     return True
                 if timeout_ms is not None:
                     timeout_ms -= SystemClock().monotonic_ms() - begun_ms
-            return self._wait(timeout_ms)
+            return self._wait_once(timeout_ms)
 
 
 class GreenletWaiter(ThreadWaiter):

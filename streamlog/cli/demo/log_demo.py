@@ -46,7 +46,7 @@ from streamlog.runtime.clock import SystemClock
 
 DESCRIPTION: Final = """\
 A producer writes generated log lines (or your own FILEs) to a topic, and a consumer group reads them while
-its three members join and leave. Halfway through, the process is killed with SIGKILL and a new one resumes
+its three members join and leave. Halfway through, the process is killed and a new one resumes
 the work. The demo then verifies that every line was stored exactly once and delivered unchanged and in order.
 
   streamlog demo
@@ -57,6 +57,7 @@ The demo takes about ten seconds, or two with --fast."""
 LINES: Final = 20_000
 LINES_MIN: Final = 200
 PAUSE_MS: Final = 15
+_SIGNAL: Final = "" if platform.IS_WINDOWS else " with SIGKILL"
 
 
 def add_parser(commands: Commands) -> None:
@@ -183,7 +184,7 @@ def run_child(task: Task, narrate: Callable[[str], None], kill_at: int | None) -
                 if kill_at is not None and event.get("delivered", 0) >= kill_at:
                     process.kill()
                     narrate(
-                        f"KILLED process {process.pid} with SIGKILL: {event['written']:,} lines written and "
+                        f"KILLED process {process.pid}{_SIGNAL}: {event['written']:,} lines written and "
                         f"acknowledged, {event['delivered']:,} read, {event['committed']:,} committed."
                     )
                     return events

@@ -20,13 +20,13 @@ import _socket
 import errno
 import os
 import select
-import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from struct import Struct
 from typing import Any, Final
 
+from streamlog.runtime import SystemRandom
 from streamlog.runtime.platform import windows
 
 POLLIN: Final = 1
@@ -53,7 +53,7 @@ class Binding:
     _descriptor = -1
 
     def __init__(self, listener: _socket.socket, path: str, mode: int) -> None:
-        self.secret = os.urandom(_SECRET_BYTES)
+        self.secret = SystemRandom().getrandbits(8 * _SECRET_BYTES).to_bytes(_SECRET_BYTES, "big")
         allow_rebinding(listener)
         listener.bind((_LOOPBACK, 0))
         listener.listen(_socket.SOMAXCONN)  # now, because Windows takes two seconds to refuse a connection
@@ -136,10 +136,12 @@ class Poll:
 class Bell:
     """A pair of sockets that wakes a poller, because `select` accepts no pipes."""
 
-    _ends: tuple[socket.socket, ...] = ()
+    _ends: tuple[_socket.socket, ...] = ()
 
     def __init__(self) -> None:
-        self._ends = socket.socketpair()
+        from socket import socketpair
+
+        self._ends = socketpair()
         self.heard = self._ends[0].fileno()
         for end in self._ends:
             end.setblocking(False)
