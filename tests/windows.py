@@ -6,12 +6,15 @@ Windows sends Ctrl-C to all processes of a console. So each child gets a hidden 
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
 from typing import Any
 
 import pytest
+
+from streamlog.runtime import platform
 
 PRESS_CTRL_C = """
 import ctypes, sys
@@ -24,9 +27,12 @@ assert console.GenerateConsoleCtrlEvent(0, 0)
 _start = subprocess.Popen.__init__
 
 
-def _start_with_console(process: subprocess.Popen[Any], *arguments: Any, **options: Any) -> None:
+def _start_with_console(process: subprocess.Popen[Any], args: Any, *arguments: Any, **options: Any) -> None:
+    if isinstance(args, list) and args[0] == sys.executable:  # so that the pid is the interpreter's
+        options["env"] = dict(options.get("env") or os.environ)
+        args = [platform.python_executable(options["env"]), *args[1:]]
     options["creationflags"] = options.get("creationflags", 0) | subprocess.CREATE_NO_WINDOW
-    _start(process, *arguments, **options)
+    _start(process, args, *arguments, **options)
 
 
 def _send_signal(process: subprocess.Popen[Any], number: int) -> None:

@@ -9,6 +9,7 @@ from streamlog.backends.remote import KAFKA, connect_kafka
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.schemas import remote_registry, with_registry
 from streamlog.errors import ConfigError
+from streamlog.runtime import platform
 
 DIRECTORY = "streamlog://"
 
@@ -54,7 +55,14 @@ def _connected(url: str, options: dict[str, Any]) -> Cluster:
     if url.startswith(KAFKA):
         return connect_kafka(url, {name: value for name, value in options.items() if name != "shared"})
     check_location(url)
-    return open_cluster(url.removeprefix(DIRECTORY), **options)
+    return open_cluster(directory_of(url), **options)
+
+
+def directory_of(url: str) -> str:
+    """Return the path in a `streamlog://` URL, or any other string unchanged."""
+    path = url.removeprefix(DIRECTORY)
+    has_drive = platform.IS_WINDOWS and path != url and path[0:3:2] == "/:"  # as in streamlog:///C:/data
+    return path[1:] if has_drive else path
 
 
 def check_location(url: str) -> None:

@@ -101,7 +101,7 @@ def can_register_reader(path: AnyPath) -> bool:
     If it cannot, the store is read without locking, and the caller must make sure that there is no writer.
     """
     file = os.path.join(path, ENGINE_LOCK)
-    return os.access(file if os.path.exists(file) else path, os.W_OK)
+    return platform.is_writable(file if os.path.exists(file) else path)
 
 
 def store_names(location: AnyPath) -> list[str]:

@@ -110,8 +110,9 @@ class Trial:
     def start(self, role):
         options, name = self.options, f"{role}-{len(self.started)}"
         given = ["--place", options.place, "--brokers", str(options.brokers), "--sync", options.sync]
+        environment = dict(os.environ)
         command = [
-            sys.executable,
+            platform.python_executable(environment),
             "-m",
             "tests.acceptance.shared_directory",
             *given,
@@ -121,7 +122,9 @@ class Trial:
             name,
         ]
         with open(self.place / "stderr", "ab") as stderr:
-            process = subprocess.Popen(command, stdin=subprocess.PIPE, stderr=stderr, cwd=ROOT)
+            process = subprocess.Popen(
+                command, stdin=subprocess.PIPE, stderr=stderr, cwd=ROOT, env=environment
+            )
         process.role, process.name = role, name
         self.started.append(process)
         return process

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
+from streamlog.cli.records.outputs import file_name
 from streamlog.cluster.sharing import frames, sockets
 from streamlog.errors import UnsupportedOperationError
 from streamlog.runtime import platform
@@ -84,6 +85,11 @@ def test_killed_directory_is_recovered_copied_and_left_small(tmp_path):
     assert values_in(path) == [TEXT_MODE_BYTES]
 
 
+def test_url_of_a_directory_may_have_a_drive(tmp_path):
+    streamlog.connect(f"streamlog:///{tmp_path.as_posix().lstrip('/')}").close()
+    assert (tmp_path / "FORMAT").exists()
+
+
 def test_reader_follows_a_file_that_grows_after_it_was_opened(tmp_path):
     with streamlog.open(tmp_path) as cluster:
         cluster.create_topic("t")
@@ -137,3 +143,9 @@ def test_nothing_is_sent_to_the_port_of_a_killed_owner(tmp_path):
 def test_unix_group_is_rejected(tmp_path):
     with pytest.raises(UnsupportedOperationError, match="not supported on Windows"):
         streamlog.open(tmp_path, unix_group="staff")
+
+
+@windows_only
+def test_file_of_a_key_stays_in_the_output_directory():
+    keys = [rb"..\..\x", b"C:/x", b"logs/nul.txt", b"a:b?\xff", b"... "]
+    assert list(map(file_name, keys)) == [".._.._x", r"C_\x", r"logs\_nul.txt", "a_b_\ufffd", "..._"]

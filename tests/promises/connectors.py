@@ -25,7 +25,7 @@ def line(number: int) -> str:
 
 def add_input(numbers: range) -> None:
     """Append one log line and one table row for each number."""
-    with open("app.log", "a", encoding="utf-8") as log:
+    with open("app.log", "a", encoding="utf-8", newline="") as log:
         log.writelines(line(number) + "\n" for number in numbers)
     with closing(sqlite3.connect("shop.db")) as database, database:
         database.execute("CREATE TABLE IF NOT EXISTS orders (id INTEGER PRIMARY KEY, amount INTEGER)")

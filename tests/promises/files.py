@@ -20,7 +20,7 @@ def append_lines(round_number: int) -> None:
     first = round_number * LINES_PER_ROUND
     for path in LOGS.values():
         path.parent.mkdir(exist_ok=True)
-        with path.open("a", encoding="utf-8") as log:
+        with path.open("a", encoding="utf-8", newline="") as log:
             log.writelines(line(number) + "\n" for number in range(first, first + LINES_PER_ROUND))
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.backends.connecting import DIRECTORY, check_location
+from streamlog.backends.connecting import check_location, directory_of
 from streamlog.backends.local.opening import open_for_command
 from streamlog.backends.remote import KAFKA
 from streamlog.cli.arguments import DIRECTORY_DEFAULT, Commands, add_command, add_sync
@@ -102,7 +102,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
 def _opened_target(arguments: argparse.Namespace, options: dict[str, Any]) -> AbstractContextManager[Cluster]:
     from streamlog.connectors.mirror.mirror_run import open_target
 
-    path = arguments.target.removeprefix(DIRECTORY)
+    path = directory_of(arguments.target)
     if arguments.dry_run or arguments.target.startswith(KAFKA):
         return open_target(arguments.target, dry_run=arguments.dry_run, **options)
     check_location(arguments.target)

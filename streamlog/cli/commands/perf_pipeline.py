@@ -27,6 +27,7 @@ from streamlog.cli.records.file_arguments import add_file_arguments, file_option
 from streamlog.cli.terminal import Terminal
 from streamlog.errors import StreamlogError
 from streamlog.errors.redacting import describe_error
+from streamlog.runtime import platform
 
 DESCRIPTION: Final = """\
 PROGRAM is a Python file with Streams objects, FILE.py:NAME for one application or handler, or
@@ -146,8 +147,12 @@ def _pipeline(arguments: argparse.Namespace, load: Callable[[str], Any]) -> Any:
     from streamlog.cli.commands.streams_program import applications_in
 
     if arguments.exec is not None:
+        words = shlex.shlex(arguments.exec, posix=True)
+        words.whitespace_split, words.commenters = True, ""
+        if platform.IS_WINDOWS:
+            words.escape = ""  # backslashes separate folders there
         try:
-            return shlex.split(arguments.exec)
+            return list(words)
         except ValueError as error:
             raise UsageError(f"invalid --exec: {error}") from None
     path = arguments.program

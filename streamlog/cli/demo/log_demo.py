@@ -12,7 +12,6 @@ from __future__ import annotations
 import argparse
 import os
 import subprocess
-import sys
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
@@ -167,13 +166,14 @@ def run_child(task: Task, narrate: Callable[[str], None], kill_at: int | None) -
     """Run the child process and return the data of its events. Kill it once `kill_at` lines are read."""
     package_root = str(Path(streamlog.__file__).resolve().parent.parent)
     path = os.pathsep.join(filter(None, [package_root, os.environ.get("PYTHONPATH")]))
-    events = []
+    events, environment = [], {**os.environ, "PYTHONPATH": path}
+    python = platform.python_executable(environment)
     with subprocess.Popen(
-        [sys.executable, "-m", "streamlog.cli.demo.child_process", msgspec.json.encode(task).decode()],
+        [python, "-m", "streamlog.cli.demo.child_process", msgspec.json.encode(task).decode()],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         **platform.OWN_PROCESS_GROUP,  # only the parent receives Ctrl-C
-        env={**os.environ, "PYTHONPATH": path},
+        env=environment,
     ) as process:
         try:
             assert process.stdout is not None

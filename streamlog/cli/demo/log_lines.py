@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from hashlib import sha256
 from typing import Final, NamedTuple
@@ -96,7 +97,7 @@ def read_input(paths: list[str], key_regex: str | None) -> tuple[list[Line], lis
         sources.append(
             LogFile(path, len(values), ends_with_newline and bool(values), sha256(data).hexdigest())
         )
-        pattern, key = _best_pattern(patterns, values[:200]), path.rsplit("/", 1)[-1].encode()
+        pattern, key = _best_pattern(patterns, values[:200]), os.path.basename(path).encode()
         for value in values:
             key = pattern.find(value[:KEY_WITHIN_BYTES]) or key
             lines.append(Line(key, value))

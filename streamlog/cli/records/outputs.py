@@ -14,6 +14,7 @@ from streamlog.cli.terminal import Terminal
 from streamlog.errors.wording import plural, readable
 from streamlog.files import local_path
 from streamlog.record import Record
+from streamlog.runtime import platform
 
 OPEN_FILES_MAX: Final = 64
 NO_KEY_FILE: Final = "no-key"
@@ -151,7 +152,7 @@ def file_name(key: bytes | None) -> str:
     """Return the relative path for a key."""
     if key is None:
         return NO_KEY_FILE
-    parts = [part for part in os.fsdecode(key.replace(b"\0", b"_")).split("/") if part not in ("", ".", "..")]
+    parts = [platform.as_file_name(part) for part in key.split(b"/") if part not in (b"", b".", b"..")]
     return os.path.join(*parts) if parts else NO_KEY_FILE + "-empty"
 
 

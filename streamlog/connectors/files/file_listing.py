@@ -22,6 +22,15 @@ class ListedFile(NamedTuple):
     size: int
 
 
+def with_slashes(path: str) -> str:
+    """Separate a path with slashes, also on Windows, so that a file has one spelling in positions and headers."""
+    return path.replace(os.sep, "/")
+
+
+def joined(directory: str, name: str) -> str:
+    return with_slashes(os.path.join(directory, name))
+
+
 def reading_order(file: ListedFile) -> tuple[int, str]:
     """Sort by modification time, then by path, with a rotated `app.log.1` before `app.log`.
 
@@ -48,13 +57,13 @@ class Listing:
         self.patterns: dict[str, list[str]] = {}
         self._files: dict[str, ListedFile] = {}
         self._devices: dict[int, int] = {}
-        for given in paths:
+        for given in map(with_slashes, paths):
             parent, name = os.path.split(given)
             if has_magic(given) and not os.path.exists(given):
-                matches = sorted(glob(given, recursive=True))
+                matches = sorted(map(with_slashes, glob(given, recursive=True)))
                 self._check_parents(given)
                 for directory in glob(os.path.join(parent, ""), recursive=True) if has_magic(parent) else ():
-                    self.patterns.setdefault(os.path.dirname(directory), []).append(name)
+                    self.patterns.setdefault(with_slashes(os.path.dirname(directory)), []).append(name)
                 self.patterns.setdefault(parent, []).append(name)
             else:
                 matches = [given]
@@ -107,11 +116,11 @@ class Listing:
 
         for directory, directories, names in os.walk(top, onerror=report):
             directories[:] = [name for name in directories if name[0] != "."]
-            paths = (os.path.join(directory, name) for name in directories)
+            paths = (joined(directory, name) for name in directories)
             self.linked_directories += filter(os.path.islink, paths)
             for name in sorted(names):
                 if name[0] != ".":
-                    self._add(os.path.join(directory, name))
+                    self._add(joined(directory, name))
 
     def _check_parents(self, pattern: str) -> None:
         """Find the directories that a pattern needs but may not search, which `glob` omits silently."""

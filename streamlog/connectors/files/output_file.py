@@ -63,7 +63,7 @@ class OutputFile:
         """Open or create the file, and exclude other sinks that write to it."""
         with open(self.path, "a+b") as file:
             with suppress(OSError):  # not every file system has locks
-                platform.flock(file, platform.LOCK_EX)
+                platform.flock(file.fileno(), platform.LOCK_EX)
             yield file
 
     def recover(self, file: BinaryIO) -> int:

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.connectors.files.file_identity import Log, Logs, holds
-from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing
+from streamlog.connectors.files.file_listing import INODES, ListedFile, Listing, joined, with_slashes
 from streamlog.connectors.files.file_names import (
     COMPRESSED,
     names_before_rotation,
@@ -159,7 +159,7 @@ class RotatedFiles:
             directory = self._list(home)
             for base in directory.rotated.keys() - directory.inodes.keys():
                 if any(fnmatchcase(base, pattern) for pattern in patterns):
-                    yield os.path.join(home, base)
+                    yield joined(home, base)
 
     def _with_rotated_names(
         self, listing: Listing, logs: Logs, by_name: Mapping[str, list[str]]
@@ -299,7 +299,7 @@ class RotatedFiles:
                 related = sorted(numbers, key=int)
             if inode in by_inode:
                 related.insert(0, by_inode[inode])
-            file = listing.other_file(os.path.join(path, name)) if related else None
+            file = listing.other_file(joined(path, name)) if related else None
             for number in related:
                 if file is not None and _may_hold(file, logs, number):
                     yield file, number
@@ -324,13 +324,13 @@ def _read(path: str, modified_ns: int | None) -> _Directory:
             if entry.name[0] == ".":
                 continue
             if entry.is_dir(follow_symlinks=False):
-                directory.subdirectories.append(os.path.join(path, entry.name))
+                directory.subdirectories.append(joined(path, entry.name))
             elif entry.is_file(follow_symlinks=False):
                 directory.inodes[entry.name] = entry.inode()
                 for name in names_before_rotation(entry.name):
-                    directory.rotated.setdefault(name, []).append(os.path.join(path, entry.name))
+                    directory.rotated.setdefault(name, []).append(joined(path, entry.name))
                 for name in stems_in(entry.name) if any(map(str.isdecimal, entry.name)) else ():
-                    directory.named.setdefault(name, []).append(os.path.join(path, entry.name))
+                    directory.named.setdefault(name, []).append(joined(path, entry.name))
     return directory
 
 
@@ -339,7 +339,7 @@ def _is_finished(file: ListedFile, log: Log) -> bool:
 
 
 def _parent(path: str) -> str:
-    return os.path.normpath(os.path.join(path, os.pardir))
+    return with_slashes(os.path.normpath(joined(path, os.pardir)))
 
 
 def _is_same(path: str, other: str) -> bool:

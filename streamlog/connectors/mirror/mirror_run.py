@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
-from streamlog.backends.connecting import check_location, connect
+from streamlog.backends.connecting import check_location, connect, directory_of
 from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.internals import backend_of as cluster_backend_of
 from streamlog.client.cluster.internals import images_of, runtime_of
@@ -558,4 +558,4 @@ def open_target(url: str, *, dry_run: bool = False, **options: Any) -> Cluster:
     if url.startswith(KAFKA) or not dry_run:
         return connect(url, **options)
     check_location(url)
-    return connect(url, mode="r") if exists(url.removeprefix("streamlog://")) else connect(":memory:")
+    return connect(url, mode="r") if exists(directory_of(url)) else connect(":memory:")

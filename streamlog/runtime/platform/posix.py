@@ -79,6 +79,16 @@ def free_bytes(path: AnyPath) -> int | None:
     return volume.f_bavail * volume.f_frsize
 
 
+def is_writable(path: AnyPath) -> bool:
+    """Return whether this process may write a file, or create files in a directory."""
+    return os.access(path, os.W_OK)
+
+
+def as_file_name(name: bytes) -> str:
+    """Return a name without slashes as that of a file. Characters that the system forbids are replaced."""
+    return os.fsdecode(name.replace(b"\0", b"_"))
+
+
 def volume_type(path: AnyPath) -> str | None:
     """Return the type of a path's file system, on a system that has a call for it."""
     return None
@@ -134,6 +144,11 @@ def is_alive(pid: int) -> bool:
     except OSError as error:
         return not isinstance(error, ProcessLookupError)
     return True
+
+
+def python_executable(environment: dict[str, str]) -> str:
+    """Return a program that runs this Python in the started process itself. It may need `environment` changed."""
+    return sys.executable
 
 
 def terminate_self() -> None:

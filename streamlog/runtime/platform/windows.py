@@ -54,6 +54,7 @@ _ERRNOS: Final = {
     10048: 100,  # EADDRINUSE in the C library, whose `strerror` knows no Winsock codes
     10049: 101,  # EADDRNOTAVAIL
 }
+_volume_types: Final[dict[int, str | None]] = {}
 
 
 class _Overlapped(ctypes.Structure):
@@ -189,14 +190,44 @@ def free_bytes(path: AnyPath) -> int | None:
     return free.value if _free_space(os.fspath(path), byref(free), None, None) else None
 
 
+def is_writable(path: AnyPath) -> bool:
+    """Try to open the path, because `os.access` ignores access control lists."""
+    handle = _create_file(os.fspath(path), 2, _SHARE_ALL, None, _OPEN_EXISTING, _BACKUP_SEMANTICS, None)
+    return handle != _INVALID_HANDLE and bool(_close_handle(handle))  # 2 is FILE_WRITE_DATA and FILE_ADD_FILE
+
+
+def as_file_name(name: bytes) -> str:
+    import re
+
+    text = re.sub(r'[\x00-\x1f<>:"\\|?*]|[. ]$', "_", name.decode("utf-8", "replace"))
+    return (
+        f"_{text}"
+        if re.match(r"(?i)(con(in\$|out\$)?|prn|aux|nul|com[\d¹²³]|lpt[\d¹²³]) *(\.|$)", text)
+        else text
+    )
+
+
 def volume_type(path: AnyPath) -> str | None:
     """Return "ntfs", "exfat" or the like, or "smbfs" for any network drive."""
+    try:
+        volume = os.stat(path).st_dev
+    except OSError:
+        return None
+    if volume not in _volume_types:
+        _volume_types[volume] = _read_volume_type(path)
+    return _volume_types[volume]
+
+
+def _read_volume_type(path: AnyPath) -> str | None:
     root, name = ctypes.create_unicode_buffer(1024), ctypes.create_unicode_buffer(64)
     if not _volume_path(os.path.realpath(path), root, len(root)):
         return None
     if _kernel32.GetDriveTypeW(root) == 4:  # DRIVE_REMOTE
         return "smbfs"
-    _kernel32.GetVolumeInformationW(root, None, 0, None, None, None, name, len(name))
+    handle = _create_file(root.value, 0, _SHARE_ALL, None, _OPEN_EXISTING, _BACKUP_SEMANTICS, None)
+    if handle != _INVALID_HANDLE:
+        _kernel32.GetVolumeInformationByHandleW(HANDLE(handle), None, 0, None, None, None, name, len(name))
+        _close_handle(handle)
     return name.value.lower() or None
 
 
@@ -259,6 +290,14 @@ def is_alive(pid: int) -> bool:
 
 def register_at_fork(**hooks: object) -> None:
     """Do nothing, because Windows cannot fork."""
+
+
+def python_executable(environment: dict[str, str]) -> str:
+    """Bypass a virtual environment's python.exe, which only starts another process. `multiprocessing` does too."""
+    base: str = getattr(sys, "_base_executable", sys.executable)
+    if base != sys.executable:
+        environment["__PYVENV_LAUNCHER__"] = sys.executable
+    return base
 
 
 def terminate_self() -> None:

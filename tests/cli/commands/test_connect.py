@@ -5,6 +5,7 @@ from __future__ import annotations
 import gzip
 import json
 import os
+import re
 import signal
 import sqlite3
 import sys
@@ -36,7 +37,7 @@ def test_log_files_are_copied_into_a_database(cli: Any, folder: Path) -> None:
         cli("connect", "lines", "sqlite:///logs.db").text
         == "copied 2 records from lines to sqlite:///logs.db\n"
     )
-    with (folder / "logs" / "a.log").open("a") as file:
+    with (folder / "logs" / "a.log").open("a", newline="") as file:
         file.write("ee\n")
     both = cli("connect", "logs/*.log", "lines", "sqlite:///logs.db", "--json").json
     assert [(one["from"], one["to"], one["records"], one["state"]) for one in both] == [
@@ -49,7 +50,7 @@ def test_log_files_are_copied_into_a_database(cli: Any, folder: Path) -> None:
 
 def test_connectors_resume_under_their_legacy_short_names(cli: Any, folder: Path) -> None:
     """A connector that has already run under the short form of its name keeps its position."""
-    path = str(folder).strip("/").replace("/", "-")
+    path = re.sub(r"[/\\:]+", "-", str(folder)).strip("-")
     steps = {
         f"{path}-logs-.log-to-lines": {"from": "logs/*.log", "to": "lines"},
         "lines-to-sqlite-logs.db": {"from": "lines", "to": "sqlite:///logs.db"},

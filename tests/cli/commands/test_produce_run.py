@@ -228,6 +228,7 @@ def test_tilde_expands_to_the_home_directory(
     cli: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, form: str
 ) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("USERPROFILE", str(tmp_path))
     monkeypatch.chdir(tmp_path)
     (tmp_path / "app.log").write_bytes(LOG)
     dir_option = form.split()
