@@ -236,7 +236,12 @@ def streamlog_cluster(
         opening = real_cluster(servers, options)
     else:
         opening = fresh_cluster(options, streamlog_clock, streamlog_seed)
-    with opening as cluster:
+    with opening as cluster, ExitStack() as checks:
+        exported = request.config.stash.get(EXPORTED, None)
+        if exported is not None and "streamlog_session" not in request.fixturenames:
+            from streamlog.testing.shared_clusters import warning_of_mix_ups
+
+            checks.enter_context(warning_of_mix_ups(exported.cluster, cluster, request.node.name))
         yield cluster
         checks_leaks = options.get("leaks", True) and not request.node.stash.get(HAS_FAILED, False)
         leaked = leaks.found(cluster) if checks_leaks else []

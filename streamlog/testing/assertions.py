@@ -33,7 +33,8 @@ def assert_records(cluster: Cluster, topic: str, expected: Iterable[Any], *, ord
 
     In expected keys and values, a string matches its UTF-8 encoding. A dict, list, number or string also matches
     data that decodes to an equal value, with its registered schema or as JSON. A dataclass, pydantic model or
-    `msgspec.Struct` matches data that decodes to an equal instance. `unittest.mock.ANY` matches anything.
+    `msgspec.Struct` matches data that decodes to an equal instance and has no other fields.
+    `unittest.mock.ANY` matches anything.
 
     Args:
         cluster: The cluster that has the topic.

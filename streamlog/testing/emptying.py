@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from msgspec.structs import replace
 
 from streamlog.backends.local.admin import brokers_of
+from streamlog.client.cluster.brokers import end_faults
 from streamlog.client.cluster.internals import stop_queries
 from streamlog.client.cluster.schemas import TOPIC as SCHEMAS_TOPIC
 from streamlog.client.cluster.sql import discard_session
@@ -16,7 +17,7 @@ from streamlog.core.cluster.cluster_image import FLOW_TOPIC
 from streamlog.core.share.share_events import ShareGroupHeartbeat
 from streamlog.errors import GroupIdNotFoundError, IllegalStateError
 from streamlog.testing.group_faults import remove_members
-from streamlog.testing.leaks import DISCONNECT_POLLS, has_disconnected, has_left_queue, share_members
+from streamlog.testing.leaks import has_disconnected, has_left_queue, share_members
 from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
@@ -27,16 +28,15 @@ RETIRED_SUBJECT: Final = "_streamlog_reset"
 """The soft-deleted subject under which the schemas of earlier tests keep their ids."""
 SQL_TOPIC: Final = "_sql"
 LEAVE_EPOCH: Final = -1
-SERVICE_POLLS: Final = 3
-"""With `keep_topics`, clients are expected to stay connected, so each one delays the reset only briefly."""
 
 
 def empty(cluster: Cluster, keeps_topics: bool) -> None:
     """Implement `SharedCluster.reset`."""
     with observing():
+        end_faults(cluster)
         if SQL_TOPIC in cluster.topics:
             _delete_sql(cluster)
-        in_use = _groups_in_use(cluster, SERVICE_POLLS if keeps_topics else DISCONNECT_POLLS)
+        in_use = _groups_with_members(cluster) if keeps_topics else _groups_in_use(cluster)
         if in_use and not keeps_topics:
             raise IllegalStateError(
                 f"cannot delete the topics, because group {in_use[0]!r} still has a consumer; close it, or "
@@ -71,18 +71,24 @@ def _delete_sql(cluster: Cluster) -> None:
     discard_session(cluster)
 
 
-def _groups_in_use(cluster: Cluster, polls: int) -> list[str]:
+def _groups_with_members(cluster: Cluster) -> list[str]:
+    """Return the groups that have members. A service may be reconnecting, for example after the clock has advanced."""
+    groups = [name for name in cluster.groups if cluster.consumer_group(name).members()]
+    return groups + [name for name, _, _ in share_members(cluster)]
+
+
+def _groups_in_use(cluster: Cluster) -> list[str]:
     """Remove the members whose clients have disconnected, and return the groups that have others."""
     in_use = []
     brokers = brokers_of(cluster)
     for name in cluster.groups:
         for member in cluster.consumer_group(name).members():
-            if has_disconnected(cluster, name, member, polls):
+            if has_disconnected(cluster, name, member):
                 remove_members(cluster, name, [member])
             else:
                 in_use.append(name)
     for name, member_id, share_member in share_members(cluster):
-        if not share_member.incarnation and has_left_queue(cluster, name, member_id, polls):
+        if not share_member.incarnation and has_left_queue(cluster, name, member_id):
             call(brokers, name, ShareGroupHeartbeat(member_id, LEAVE_EPOCH))
         else:
             in_use.append(name)

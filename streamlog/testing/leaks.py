@@ -120,9 +120,7 @@ def _is_in_process(member: GroupMember) -> bool:
     return any(getattr(engine.membership, "member_id", None) == member.member_id for engine in engines)
 
 
-def has_disconnected(
-    cluster: Cluster, group: str, member: GroupMember, polls: int = DISCONNECT_POLLS
-) -> bool:
+def has_disconnected(cluster: Cluster, group: str, member: GroupMember) -> bool:
     """Return whether a member's client has disconnected.
 
     The member stays in its group until its session expires if the process was killed, or if it is static.
@@ -132,22 +130,20 @@ def has_disconnected(
     listeners = list(brokers_of(cluster).listeners)
     clients = [listener.readers.members(group).get(member.member_id) for listener in listeners]
     return not _is_in_process(member) and _soon(
-        lambda: all(client is None or client.connection.closed for client in clients), polls
+        lambda: all(client is None or client.connection.closed for client in clients)
     )
 
 
-def has_left_queue(cluster: Cluster, group: str, member_id: str, polls: int = DISCONNECT_POLLS) -> bool:
+def has_left_queue(cluster: Cluster, group: str, member_id: str) -> bool:
     """Return whether a Kafka client has no share session. A session ends with its connection."""
     listeners = list(brokers_of(cluster).listeners)
     endpoints = [endpoint for listener in listeners for endpoint in listener.endpoints.values()]
-    return _soon(
-        lambda: all((group, member_id) not in endpoint.share_sessions for endpoint in endpoints), polls
-    )
+    return _soon(lambda: all((group, member_id) not in endpoint.share_sessions for endpoint in endpoints))
 
 
-def _soon(condition: Callable[[], bool], polls: int) -> bool:
+def _soon(condition: Callable[[], bool]) -> bool:
     """Give the listener time to notice a closed connection."""
-    for _ in range(polls):
+    for _ in range(DISCONNECT_POLLS):
         if condition():
             return True
         time.sleep(DISCONNECT_POLL_S)

@@ -76,23 +76,36 @@ def _is_equal(wanted: Any, value: Any) -> bool:
 
 
 def _is_equal_instance(wanted: Any, value: Any) -> bool:
-    """Return whether a plain value decodes to an equal dataclass, pydantic model or Struct."""
+    """Return whether a plain value is a form of a date, a decimal, a dataclass, a pydantic model or the like."""
     from streamlog.schemas.instances import fields_of_instance, has_fields
 
     cls: Any = type(wanted)
-    if not has_fields(cls):
-        return False
-    if hasattr(
-        wanted, "model_dump"
-    ):  # pydantic writes the names of fields, but may accept only their aliases
+    if hasattr(wanted, "model_dump"):  # pydantic can write names or aliases that it does not accept
         with suppress(ValueError):
-            if wanted.model_dump(mode="json", warnings=False) == value:
+            dumps = (wanted.model_dump(mode="json", by_alias=flag, warnings=False) for flag in (False, True))
+            if value in dumps:
                 return True
-    build = _builder(cls)
     try:
-        return fields_of_instance(wanted) == fields_of_instance(build(value))
+        if not has_fields(cls):
+            return bool(wanted == msgspec.convert(value, cls))
+        is_equal = fields_of_instance(wanted) == fields_of_instance(_builder(cls)(value))
+        return is_equal and not _is_changed_by_parsing(wanted, value)
     except (ValueError, TypeError, LookupError, AttributeError, msgspec.ValidationError):
         return False
+
+
+def _is_changed_by_parsing(parsed: Any, value: Any) -> bool:
+    """Return whether parsing `value` has dropped an unknown field, or has read a string as a number."""
+    from streamlog.schemas.instances import fields_of_instance, has_fields
+
+    if isinstance(value, list) and isinstance(parsed, (list, tuple)):
+        return any(map(_is_changed_by_parsing, parsed, value))
+    if isinstance(value, dict) and has_fields(type(parsed)):
+        tag = getattr(getattr(parsed, "__struct_config__", None), "tag_field", None)
+        fields = {**getattr(parsed, "__dict__", {}), **fields_of_instance(parsed)}
+        names = [name for name in value if name != tag]
+        return any(name not in fields or _is_changed_by_parsing(fields[name], value[name]) for name in names)
+    return isinstance(value, str) and type(parsed) in (int, float, bool)
 
 
 @lru_cache(128)

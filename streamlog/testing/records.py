@@ -13,7 +13,7 @@ from streamlog.client.consuming.offsets import checked_count
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
 from streamlog.errors import UnknownTopicOrPartitionError
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import closest, plural
 from streamlog.record import Record, TopicPartition
 from streamlog.testing.observing import check_cluster, check_may_wait, observing
 
@@ -125,6 +125,10 @@ def wait_for_records(
 
 def partitions_of(cluster: Cluster, topic: str) -> list[TopicPartition]:
     """Return all partitions of a topic. Raises UnknownTopicOrPartitionError."""
+    if topic not in cluster.topics and (near := closest(topic, cluster.topics)):
+        raise UnknownTopicOrPartitionError(
+            f"topic {topic!r} does not exist; did you mean {near!r}?", topic=topic
+        )
     return [TopicPartition(topic, number) for number in range(len(cluster.topic(topic)))]
 
 

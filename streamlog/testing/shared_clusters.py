@@ -7,9 +7,13 @@ from contextlib import contextmanager, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Any
 
+from streamlog import pitfalls
 from streamlog.client.cluster.addresses import Addresses
+from streamlog.errors import StreamlogError
+from streamlog.errors.wording import plural
 from streamlog.testing.fixtures import fresh_cluster
 from streamlog.testing.moving_clock import MovingClock
+from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -37,7 +41,7 @@ class SharedCluster(Addresses):
         return Faults(self.cluster)
 
     def reset(self, *, keep_topics: bool = False) -> None:
-        """Delete all topics, groups, job queues, SQL definitions, schemas and request faults.
+        """Delete all topics, groups, job queues, SQL definitions, schemas and faults, and restart stopped brokers.
 
         The addresses remain valid. So do the ids of schemas, which serializers cache.
 
@@ -61,3 +65,24 @@ def shared_cluster(options: dict[str, Any], seed: int) -> Iterator[SharedCluster
     clock = MovingClock()
     with fresh_cluster(options, clock, seed) as cluster:
         yield SharedCluster(cluster, clock, options)
+
+
+@contextmanager
+def warning_of_mix_ups(exported: Cluster, own: Cluster, test: str) -> Iterator[None]:
+    """Warn if a test has a topic in its own cluster, but the application writes to that of `streamlog_env`."""
+    before = _end_offsets(exported)
+    yield
+    own_topics = [] if own.closed else own.topics
+    for topic, end in _end_offsets(exported).items():
+        if topic in own_topics and (count := end - before.get(topic, 0)) > 0:
+            message = (
+                f"the application wrote {plural(count, 'record')} to topic {topic!r} in the cluster of "
+                "streamlog_env, but streamlog_cluster is another cluster"
+            )
+            pitfalls.warn("test-checks-other-cluster", test, message, count=0)
+
+
+def _end_offsets(cluster: Cluster) -> dict[str, int]:
+    with observing(), suppress(StreamlogError):  # a test may have stopped its brokers
+        return {name: sum(part.high_watermark for part in cluster.topic(name)) for name in cluster.topics}
+    return {}

@@ -11,6 +11,7 @@ import pydantic
 import pytest
 
 from streamlog import Cluster, Record, serde
+from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.testing.assertions import LINES_MAX, assert_records, differences
 
 A1 = Record("orders", 0, 0, key=b"alice", value=b"1")
@@ -131,3 +132,32 @@ def test_model_matches_its_aliases_or_its_names(value: bytes) -> None:
 def test_any_leaves_a_record_to_the_item_that_needs_it(ordered: bool) -> None:
     assert differences([ANY, ("alice", ANY), 3], [A1, A3, B2], ordered=ordered) == []
     assert differences([ANY, 3, 3], [A1, A3, B2], ordered=ordered) != []
+
+
+@dataclass
+class Job:
+    id: int
+    status: str = "new"
+
+
+class JobModel(pydantic.BaseModel):
+    id: int
+    status: str = "new"
+
+
+@pytest.mark.parametrize("expected", [Job(1), JobModel(id=1)], ids=repr)
+def test_instance_does_not_match_what_parsing_would_hide(expected: Any) -> None:
+    assert differences([expected], [Record(value=b'{"id": 1}')]) == []
+    for value in b'{"id": 1, "password": "x"}', b'{"id": 1, "stauts": "paid"}', b'{"id": "1"}':
+        assert differences([expected], [Record(value=value)]) != []
+
+
+def test_time_in_a_dict_matches_its_json() -> None:
+    record = Record(value=b'{"placed": "2026-01-05T00:00:00Z"}')
+    assert differences([{"placed": PLACED}], [record]) == []
+    assert differences([{"placed": PLACED.replace(day=6)}], [record]) != []
+
+
+def test_misspelled_topic_gets_a_suggestion(cluster: Cluster) -> None:
+    with pytest.raises(UnknownTopicOrPartitionError, match="did you mean 'orders'"):
+        assert_records(cluster, "ordres", [])

@@ -233,3 +233,36 @@ def test_package_is_not_rewritten(pytester: pytest.Pytester) -> None:
     )
     options = ["-p", "marking", "-p", "pytest_streamlog", "-p", "no:benchmark"]
     pytester.runpytest_inprocess(*options).assert_outcomes(passed=1)
+
+
+def test_checking_another_cluster_than_the_applications_is_reported(run: Run) -> None:
+    result = run(
+        """
+        import os
+        from confluent_kafka import Producer
+
+        def test_mix_up(streamlog_cluster):
+            streamlog_cluster.create_topic("orders")
+            producer = Producer({"bootstrap.servers": os.environ["BROKERS"]})
+            producer.produce("orders", b"one")
+            assert producer.flush(30) == 0
+
+        def test_own_cluster(streamlog_cluster):
+            streamlog_cluster.create_topic("orders")
+        """,
+        *("-o", "streamlog_env=BROKERS", "--streamlog-strict"),
+    )
+    result.assert_outcomes(passed=2, errors=1)
+    result.stdout.fnmatch_lines(["*test_mix_up: the application wrote 1 record to topic 'orders'*"])
+
+
+def test_reset_restarts_brokers_and_keeps_a_member_that_is_reconnecting() -> None:
+    with shared_cluster({"brokers": 3}, 1) as shared:
+        with WireClient(shared.kafka_bootstrap.split(",")[0]) as client:
+            coordinator = client.call("FindCoordinator", 1, key="service", key_type=0)
+        with WireClient(f"{coordinator['host']}:{coordinator['port']}") as client:
+            WireGroup(client, "service").join("a")
+        other = shared.cluster.brokers[(coordinator["node_id"] + 1) % 3]
+        other.crash()
+        shared.reset(keep_topics=True)
+        assert other.state == "running" and shared.cluster.groups == ["service"]

@@ -28,4 +28,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Pass the settings to `create_topic`, as in `partitions=4, retention_ms=-1`, or configure the "
         "brokers.",
     ),
+    Pitfall(
+        "test-checks-other-cluster",
+        "A test checks `streamlog_cluster`, but the application writes to the cluster of `streamlog_env`.",
+        "Use `streamlog_session.cluster` in this test.",
+    ),
 )
