@@ -54,9 +54,10 @@ def is_inherited(path: str) -> bool:
 
 def forked(path: str) -> StoreForkedError:
     return StoreForkedError(
-        f"{path} was open in the parent process when this process was forked, so it cannot be used or "
-        "reopened here; fork before opening it, or use the 'spawn' start method; with shared=True, the "
-        "cluster and its non-transactional producers survive a fork, and can create new clients",
+        "this object was created before the process forked, as with gunicorn --preload. Create transactional "
+        "producers, consumers and state stores after the fork, with a different transactional_id in each process. "
+        f"If {path} was opened without shared=True, the child cannot use or reopen it at all; pass shared=True, "
+        "fork before opening it, or use the 'spawn' start method",
         path=path,
     )
 

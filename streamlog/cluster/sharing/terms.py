@@ -107,9 +107,15 @@ def check_remembered(location: str, pid: int | None, wanted: Terms, options: dic
 
 
 def _difference(location: str, pid: int | None, option: str, value: object, effective: object) -> ConfigError:
+    from streamlog.cluster.dynamic_config import DYNAMIC_OPTIONS
+
+    remedy = "To change it, stop them all first"
+    if option in DYNAMIC_OPTIONS:
+        how = "omit it" if option in REMEMBERED_OPTIONS else "keep the old value"
+        remedy += f", or {how} and call cluster.alter_config({{{option!r}: {value!r:.100}}})"
     return ConfigError(
         f"{location} is already open in process {pid} with a different value for {option}: "
-        f"{effective!r:.100}, not {value!r:.100}; all processes must open it with the same options",
+        f"{effective!r:.100}, not {value!r:.100}; all processes must open it with the same options. {remedy}",
         option=option,
         value=value,
         allowed=repr(effective),
