@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pwd
 import shutil
 import signal
 import socket
@@ -110,6 +109,8 @@ class Server:
 
 def _other_user() -> str:
     """Return the user to run as. Debian's package creates `postgres`; conda-forge's creates no user."""
+    import pwd
+
     try:
         return pwd.getpwnam("postgres").pw_name
     except KeyError:

@@ -19,6 +19,7 @@ import msvcrt  # noqa: I001 (first, because it is missing elsewhere)
 import ctypes
 import errno
 import os
+import threading
 from contextlib import suppress
 from ctypes import byref, c_int64, c_size_t, c_uint64
 from ctypes.wintypes import BOOL, DWORD, HANDLE, LPCWSTR, LPVOID, LPWSTR
@@ -37,10 +38,9 @@ OWN_PROCESS_GROUP: Final[dict[str, Any]] = {"creationflags": 0x200}  # CREATE_NE
 _READ, _WRITE, _SHARE_ALL, _BACKUP_SEMANTICS = 0x80000000, 0x40000000, 7, 0x02000000
 _CREATE_NEW, _OPEN_EXISTING, _OPEN_ALWAYS = 1, 3, 4
 _INVALID_HANDLE: Final = HANDLE(-1).value
-_ACCESS_DENIED, _SHARING_VIOLATION, _LOCK_VIOLATION, _END_OF_FILE, _INVALID_PARAMETER = 5, 32, 33, 38, 87
+_ACCESS_DENIED, _SHARING_VIOLATION, _LOCK_VIOLATION, _INVALID_PARAMETER = 5, 32, 33, 87
 _DELETE_PENDING: Final = 0xC0000056
 _FILE_LOCK_BYTE, _FOLDER_LOCK_BYTE = 1 << 62, (1 << 62) + 1
-_TRANSFER_BYTES_MAX: Final = 1 << 30
 _BUSY_ATTEMPTS_MAX, _BUSY_PAUSE_MS = 100, 10
 """Virus scanners and indexers open new files for a moment, and keep other processes out meanwhile."""
 _ERRNOS: Final = {
@@ -54,6 +54,8 @@ _ERRNOS: Final = {
     10048: 100,  # EADDRINUSE in the C library, whose `strerror` knows no Winsock codes
     10049: 101,  # EADDRNOTAVAIL
 }
+_seeking: Final = threading.RLock()
+"""Held while `pread` or `pwrite` has moved a descriptor's position."""
 _volume_types: Final[dict[int, str | None]] = {}
 
 
@@ -71,8 +73,6 @@ def _declared(name: str, result: Any, *arguments: Any) -> Any:
 
 
 _create_file = _declared("CreateFileW", HANDLE, LPCWSTR, DWORD, DWORD, LPVOID, DWORD, DWORD, HANDLE)
-_read_file = _declared("ReadFile", BOOL, HANDLE, LPVOID, DWORD, LPVOID, LPVOID)
-_write_file = _declared("WriteFile", BOOL, HANDLE, LPVOID, DWORD, LPVOID, LPVOID)
 _lock_file = _declared("LockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, DWORD, LPVOID)
 _unlock_file = _declared("UnlockFileEx", BOOL, HANDLE, DWORD, DWORD, DWORD, LPVOID)
 _flush = _declared("FlushFileBuffers", BOOL, HANDLE)
@@ -115,21 +115,23 @@ def open_descriptor(path: AnyPath, flags: int, mode: int = 0o777) -> int:
 
 
 def pread(descriptor: int, size: int, position: int) -> bytes:
-    handle, count = msvcrt.get_osfhandle(descriptor), DWORD()
-    buffer, current = ctypes.create_string_buffer(size), os.lseek(descriptor, 0, os.SEEK_CUR)
-    is_read = _read_file(handle, buffer, size, byref(count), byref(_Overlapped(offset=position)))
-    if not is_read and ctypes.get_last_error() != _END_OF_FILE:
-        raise _last_error()
-    os.lseek(descriptor, current, os.SEEK_SET)
-    return ctypes.string_at(buffer, count.value)
+    with _seeking:
+        current = os.lseek(descriptor, 0, os.SEEK_CUR)
+        try:
+            os.lseek(descriptor, position, os.SEEK_SET)
+            return os.read(descriptor, size)
+        finally:
+            os.lseek(descriptor, current, os.SEEK_SET)
 
 
 def pwrite(descriptor: int, data: bytes, position: int) -> int:
-    """Write at a position. Unlike the POSIX call, this moves the descriptor's own position."""
-    handle, count, size = msvcrt.get_osfhandle(descriptor), DWORD(), min(len(data), _TRANSFER_BYTES_MAX)
-    if not _write_file(handle, bytes(data), size, byref(count), byref(_Overlapped(offset=position))):
-        raise _last_error()
-    return count.value
+    with _seeking:
+        current = os.lseek(descriptor, 0, os.SEEK_CUR)
+        try:
+            os.lseek(descriptor, position, os.SEEK_SET)
+            return os.write(descriptor, data)
+        finally:
+            os.lseek(descriptor, current, os.SEEK_SET)
 
 
 def replace(source: AnyPath, target: AnyPath) -> None:

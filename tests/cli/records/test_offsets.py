@@ -12,6 +12,8 @@ TEN_UTC = 1_767_607_200_000
 
 @pytest.fixture
 def new_york(monkeypatch):
+    if not hasattr(time, "tzset"):
+        pytest.skip("POSIX only: tzset")
     with monkeypatch.context() as patch:
         patch.setenv("TZ", "EST5")
         time.tzset()

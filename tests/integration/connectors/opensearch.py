@@ -10,10 +10,8 @@ process exits, so the server stops even if the tests are killed.
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
-import pwd
 import re
 import shutil
 import subprocess
@@ -26,6 +24,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+
+from streamlog.runtime import platform
 
 urllib3 = pytest.importorskip("urllib3")
 
@@ -70,7 +70,7 @@ def served() -> Iterator[str]:
     run = os.environ.get("PYTEST_XDIST_TESTRUNUID", str(os.getpid()))
     folder = Path(tempfile.gettempdir(), f"streamlog-opensearch-{run}")
     with registered_as_user(folder), (folder / "START").open("a") as start:
-        fcntl.flock(start, fcntl.LOCK_EX)
+        platform.flock(start.fileno(), platform.LOCK_EX)
         address = folder / "ADDRESS"
         if not address.exists():
             with (folder / "LOG").open("wb") as log:
@@ -84,7 +84,7 @@ def served() -> Iterator[str]:
             url = supervisor.stdout.readline().decode().strip()
             assert url, (folder / "LOG").read_text()
             address.write_text(url)
-        fcntl.flock(start, fcntl.LOCK_UN)
+        platform.flock(start.fileno(), platform.LOCK_UN)
         yield address.read_text()
 
 
@@ -94,7 +94,7 @@ def registered_as_user(folder: Path) -> Iterator[None]:
     while True:
         folder.mkdir(exist_ok=True)
         with (folder / "USERS").open("a") as users:
-            fcntl.flock(users, fcntl.LOCK_SH)
+            platform.flock(users.fileno(), platform.LOCK_SH)
             if (folder / "USERS").exists():
                 yield
                 return
@@ -145,6 +145,8 @@ def supervise(folder: Path) -> None:
     ]
     user: dict[str, Any] = {}
     if os.getuid() == 0:  # OpenSearch does not run as root
+        import pwd
+
         nobody = pwd.getpwnam("nobody")
         user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
         for path in (server_home, *server_home.iterdir(), *(server_home / "config").iterdir()):
@@ -177,7 +179,7 @@ def supervise(folder: Path) -> None:
 
 def kill_when_unused(users: int, server: subprocess.Popen[bytes]) -> None:
     """Kill the server once USERS can be locked exclusively. The lock is held until this process exits."""
-    fcntl.flock(users, fcntl.LOCK_EX)
+    platform.flock(users, platform.LOCK_EX)
     server.kill()
 
 

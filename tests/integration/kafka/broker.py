@@ -8,7 +8,6 @@ an exclusive lock, so a killed test run leaves no JVM running.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import subprocess
 import sys
@@ -16,6 +15,8 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+
+from streamlog.runtime import platform
 
 ROOT = Path(__file__).resolve().parents[3]
 START_SECONDS = 120
@@ -75,8 +76,8 @@ def shared_broker(directory: Path) -> Iterator[list[str]]:
     address = directory / "address"
     with (directory / "users").open("w") as users:
         with (directory / "starting").open("w") as starting:
-            fcntl.flock(starting, fcntl.LOCK_EX)
-            fcntl.flock(users, fcntl.LOCK_SH)  # blocks while a supervisor is stopping its broker
+            platform.flock(starting.fileno(), platform.LOCK_EX)
+            platform.flock(users.fileno(), platform.LOCK_SH)  # blocks while a broker is being stopped
             if not address.exists():
                 _start(directory, address)
         yield address.read_text().split()
@@ -113,7 +114,7 @@ def keep(directory: Path) -> None:
     with kafka_brokers(data, 1, options) as bootstrap, (directory / "users").open("w") as users:
         (directory / "address.new").write_text(f"{bootstrap} 127.0.0.1:{sasl_port}")
         (directory / "address.new").rename(address)
-        fcntl.flock(users, fcntl.LOCK_EX)
+        platform.flock(users.fileno(), platform.LOCK_EX)
         address.unlink()
 
 
