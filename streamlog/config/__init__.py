@@ -295,6 +295,12 @@ class ProducerConfig(Role, frozen=True, kw_only=True):
         return config
 
 
+class DefaultValue(str):
+    """An option's default, which can be distinguished from the same string given by the user."""
+
+    __slots__ = ()
+
+
 class ConsumerConfig(Role, frozen=True, kw_only=True):
     """The options of a consumer, as passed to `Cluster.consumer` or `Cluster.consumer_group`.
 
@@ -367,7 +373,7 @@ class ConsumerConfig(Role, frozen=True, kw_only=True):
         str,
         ISOLATION_LEVEL,
         '"read_committed" hides the records of open and aborted transactions.',
-    ] = "read_uncommitted"
+    ] = DefaultValue("read_uncommitted")
     partition_assignment_strategy: Annotated[
         tuple[str, ...],
         Words(

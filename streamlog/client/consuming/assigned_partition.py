@@ -74,7 +74,7 @@ class AssignedPartition:
         "watch", "position", "fetch_offset", "buffer", "next_index", "paused", "end_offset",
         "is_in_doubt", "lag_end", "committed_position", "reset_position", "is_resetting", "uncommitted_from",
         "traffic", "fetched_bytes", "next_fetch_bytes",
-        "epochs", "epochs_end", "kept",
+        "epochs", "epochs_end", "kept", "unchecked_from",
     )  # fmt: skip
 
     def __init__(self, tp: TopicPartition, partition: Partition) -> None:
@@ -98,6 +98,8 @@ class AssignedPartition:
         # The position before the first record delivered since the last commit. An aborted transaction rewinds
         # to it.
         self.uncommitted_from = UNKNOWN_OFFSET
+        # The start of the delivered records that have not been checked for aborted transactions.
+        self.unchecked_from = UNKNOWN_OFFSET
         # The position chosen by auto_offset_reset, or UNKNOWN_OFFSET if it came from a commit or a seek.
         self.reset_position = UNKNOWN_OFFSET
         # True if the position was out of range and the reset has not found an offset yet. The committed
@@ -123,6 +125,8 @@ class AssignedPartition:
 
     def seek(self, offset: int) -> None:
         """Move the position to `offset` and discard decoded records."""
+        if not 0 <= self.unchecked_from <= offset <= self.position:  # a rewind skips no record
+            self.unchecked_from = offset
         self.position = self.fetch_offset = offset
         self.uncommitted_from = self.reset_position = UNKNOWN_OFFSET
         self.is_resetting = self.is_in_doubt = False

@@ -12,6 +12,13 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Catch exceptions inside the loop, or iterate over the consumer itself: `for record in consumer`.",
     ),
     Pitfall(
+        "aborted-records-read",
+        "A group without an `isolation_level` has received the records of an aborted transaction, because the "
+        'default is "read_uncommitted", as in Kafka.',
+        'Pass `isolation_level="read_committed"` to `consumer_group` to skip them, or "read_uncommitted" to keep '
+        "receiving them.",
+    ),
+    Pitfall(
         "records-missed",
         "Retention or `delete_records` removed records before a consumer had read them.",
         'Keep records for longer, or pass `auto_offset_reset="none"` to stop at a gap.',
