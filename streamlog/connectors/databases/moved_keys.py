@@ -25,7 +25,10 @@ class MovedKeys:
         self._pending: _Latest = {}
 
     def find(self, records: list[Record]) -> dict[int, bool]:
-        """Map the `id` of each record whose key was last in another partition to whether it is older."""
+        """Map the `id` of each record that may be older than its key's latest in another partition to whether it is.
+
+        With equal timestamps, the order is unknown. A newer record has arrived in order, so it is left out.
+        """
         moved, self._pending = {}, {}
         for record in records:
             if record.key is None:
@@ -33,7 +36,7 @@ class MovedKeys:
             versions = key_versions(record) if record.headers else None
             key = record.topic, versions.spellings[0].encode() if versions else record.key
             latest = self._pending.get(key) or self._written.get(key)
-            if latest and latest[0] != record.partition:
+            if latest and latest[0] != record.partition and record.timestamp <= latest[1]:
                 moved[id(record)] = record.timestamp < latest[1]
             if not moved.get(id(record)):
                 self._pending[key] = record.partition, record.timestamp

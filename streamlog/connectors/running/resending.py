@@ -22,7 +22,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics, readable_config
-from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.internals import is_remote, runtime_of
 from streamlog.client.cluster.letters import (
     ERROR_HEADER,
     ORIGINAL_DELETED,
@@ -30,6 +30,7 @@ from streamlog.client.cluster.letters import (
     expires_by_time,
     own_headers,
 )
+from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import GROUP, committed_among, copy_headers, record_for
 from streamlog.errors import (
@@ -524,6 +525,10 @@ class _Destination:
             reason = "the topic is compacted" if self._is_compacted else "the letters name no group"
             effect = f"All of them receive the resent records, because {reason}"
         else:
+            if not is_remote(self._cluster):  # Kafka Connect's sinks have the same prefix, and skip no copy
+                others = [name for name in others if not name.startswith(SINK_PREFIX)]
+            if not others:
+                return
             effect = (
                 f"The resent records are for group {group_id!r}. streamlog's runners skip them in other groups, "
                 f"but a poll loop or a Kafka client must check the header {GROUP!r}, or it processes them twice"

@@ -54,7 +54,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "key-in-several-partitions",
-        "A key has records in several partitions, so its row may be outdated or may reappear after it was deleted.",
+        "A key has records in several partitions that arrive out of order, so its row may be outdated or may "
+        "reappear after it was deleted.",
         "To correct a row, send its latest record again.",
     ),
     Pitfall(

@@ -19,7 +19,7 @@ def cluster():
 
 
 @pytest.mark.parametrize("way", ["run", "aio run"])
-def test_copies_of_an_interrupted_resend_are_not_handled(cluster, way, monkeypatch):
+def test_copies_of_an_interrupted_resend_are_not_handled(cluster, way, monkeypatch, caplog):
     send(cluster, 1)
     run(way, cluster, fail, dead_letters="dead")
     send_many = Producer.send_many
@@ -38,6 +38,7 @@ def test_copies_of_an_interrupted_resend_are_not_handled(cluster, way, monkeypat
     seen = []
     run(way, cluster, seen.append)
     assert sorted(record.partition for record in seen) == [0, 1]
+    assert "aborted-records-read" not in caplog.text
 
 
 def test_copy_does_not_undo_a_later_update_or_deletion(cluster, caplog):
@@ -176,11 +177,22 @@ def test_other_groups_skip_a_resent_copy(cluster, failing, way, caplog):
     run(failing, cluster, fail, "mail", dead_letters="dead")
     run(way, cluster, counted.append, "revenue")
     connectors.resend(cluster, "dead")
-    assert "also read by 'connect-revenue'" in warnings(caplog)[-1]
     run(way, cluster, counted.append, "revenue")
     run(failing, cluster, retried.append, "mail")
     assert (len(counted), len(retried)) == (4, 4)
     assert not any(cluster.consumer_group("connect-revenue").lag().values())
+
+
+@pytest.mark.parametrize("has_group", [False, True])
+def test_warning_about_other_readers_leaves_out_sinks(cluster, has_group, caplog):
+    send(cluster, 1)
+    run("run", cluster, fail, "mail", dead_letters="dead")
+    run("sink", cluster, id, "revenue")
+    if has_group:
+        cluster.consumer_group("audit", ["orders"]).run(id, stop_at_end=True)
+    connectors.resend(cluster, "dead")
+    named = [text.split(":")[0] for text in warnings(caplog) if "resend-reaches-others" in text]
+    assert named == ["topic 'orders' is also read by 'audit'"] * has_group
 
 
 def test_table_of_another_application_ignores_a_copy_also_when_it_is_restored(cluster):

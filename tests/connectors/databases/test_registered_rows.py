@@ -177,7 +177,7 @@ def test_newest_record_of_a_key_in_two_partitions_wins(cluster, url: str, caplog
             producer.send("t", value, key, partition=newer, timestamp=now_ms)
     export(cluster, url, "t", max_poll_records=batch)
     assert run(url, "SELECT id, n FROM t") == [(1, 2)]
-    assert caplog.text.count("several partitions") == 1
+    assert caplog.text.count("several partitions") == (newer == 0)  # partition 0 is read first
 
 
 @pytest.mark.parametrize("constraint", ["", "PRIMARY KEY"])
