@@ -17,7 +17,14 @@ from typing import Any, cast
 
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.resent_copies import record_for
-from streamlog.client.groups.worker import SLICE_MS, GroupWorker, PollEnded, RunFailed, describe_record
+from streamlog.client.groups.worker import (
+    SLICE_MS,
+    GroupWorker,
+    PollEnded,
+    RunFailed,
+    describe_record,
+    with_origin,
+)
 from streamlog.errors.redacting import describe_error
 from streamlog.errors.wording import plural
 from streamlog.record import Record
@@ -49,7 +56,7 @@ class BatchWorker(GroupWorker):
             error = await self._call_handler(records, attempt)
         if error is not None:
             if self._run.policy.stops(error):
-                raise RunFailed(error)
+                raise RunFailed(with_origin(error, records))
             if len(records) > 1:
                 for half in (part[: len(part) // 2], part[len(part) // 2 :]):
                     self._end_poll_if_needed()

@@ -16,6 +16,7 @@ Invariants:
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from contextvars import ContextVar
 from functools import partial
 from inspect import GEN_CREATED, getgeneratorstate
@@ -120,13 +121,13 @@ class Run:
     ) -> Exception | None:
         """Apply `on_error` to a record that has no retries left. Return the error that ends the run, if any."""
         if self.policy.stops(error):
-            return error
+            return with_origin(error, [record])
         if callable(on_error := self.policy.on_error):
             try:
                 result = on_error(record, error)
                 check_finished("on_error", on_error, await result if isinstance(result, awaited) else result)
             except Exception as final:
-                return final
+                return with_origin(final, [record])
         return None
 
     def member_options(self, options: Mapping[str, Any]) -> list[dict[str, Any]]:
@@ -537,6 +538,20 @@ def unawaited_error(handler: object, option: str = "handler") -> ConfigError:
 
 def _first_offsets(records: list[Record]) -> dict[tuple[str, int], int]:
     return {(record.topic, record.partition): record.offset for record in reversed(records)}
+
+
+def with_origin(error: Exception, records: Sequence[Record]) -> Exception:
+    """Add a note that names the records being handled to the exception that ends a run, and return it."""
+    offsets: dict[tuple[str, int], list[int]] = {}
+    for record in records:
+        offsets.setdefault((record.topic, record.partition), []).append(record.offset)
+    for (topic, partition), (first, *rest) in offsets.items():
+        span = f"offsets {first} to {rest[-1]}" if rest else f"offset {first}"
+        note = f"while handling topic {topic!r}, partition {partition}, {span}"
+        if hasattr(error, "add_note") and note not in getattr(error, "__notes__", ()):
+            with suppress(AttributeError):  # the exception is a frozen dataclass
+                error.add_note(note)
+    return error
 
 
 def describe_record(record: Record) -> str:
