@@ -329,7 +329,8 @@ class KafkaTransactionalProducer(KafkaProducer, TransactionBackend):
             )
         return ProducerFencedError(
             f"{context}: this producer was fenced by a newer producer with "
-            f"transactional_id={self._transactional_id!r}; close this one",
+            f"transactional_id={self._transactional_id!r}; close this one. Processes that run at the same time, "
+            "such as web workers, each need their own transactional_id",
             transactional_id=self._transactional_id,
         )
 

@@ -416,7 +416,8 @@ def fencing_error(transactional_id: str, timeout_ms: int, producer_epoch: int) -
     """Build the error for a producer with a stale epoch. `producer_epoch` is the current epoch."""
     return ProducerFencedError(
         f"a newer producer is using transactional_id {transactional_id!r}, or the transaction took longer than "
-        f"transaction_timeout_ms={timeout_ms} and was aborted; close this producer",
+        f"transaction_timeout_ms={timeout_ms} and was aborted; close this producer. Processes that run at the same "
+        "time, such as web workers, each need their own transactional_id",
         transactional_id=transactional_id,
         producer_epoch=producer_epoch,
     )

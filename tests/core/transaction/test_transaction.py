@@ -156,7 +156,7 @@ def test_the_first_record_opens_a_transaction_and_others_join_it() -> None:
     more = with_partitions(state, "x", 7, 5, [T0, T1], 400)
     assert (more.partitions, more.started_ms, more.updated_ms) == ((T0, T1), 300, 400)
     assert with_partitions(more, "x", 7, 5, [T1], 500) is more, "nothing to write down"
-    with pytest.raises(ProducerFencedError):
+    with pytest.raises(ProducerFencedError, match="web workers, each need their own transactional_id"):
         with_partitions(more, "x", 7, 4, [T1], 500)
     for prepared in (State.PREPARE_COMMIT, State.PREPARE_ABORT):
         with pytest.raises(ConcurrentTransactionsError):
