@@ -15,6 +15,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
 from streamlog.broker.controller.metadata import AppendMetadata
 from streamlog.broker.partitions.maintenance import ApplyConfig
 from streamlog.broker.requests.api import AlterBrokerConfig
@@ -210,6 +211,11 @@ def remember_options(cluster: BrokerCluster, options: Mapping[str, str]) -> None
         Logger().log(
             WARNING, "cannot store %s, so later programs and commands must pass it: %s", names, error
         )
+    for name, value in options.items():
+        if (altered := image.broker_configs.get(CLUSTER_DEFAULT, {}).get(name, value)) != value:
+            message = f"the value {value} that was passed to open is ignored, because alter_config has set {altered}"
+            remedy = f"Pass that value, or remove it with cluster.alter_config({{{name!r}: None}})"
+            pitfalls.warn("option-overridden", f"option {name!r}", message, count=0, remedy=remedy)
     if cluster.config != cluster.config_of(None):
         apply_stored_config(cluster)
 

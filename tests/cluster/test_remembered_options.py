@@ -227,3 +227,13 @@ def test_mirror_follows_changes_of_the_inherited_retention() -> None:
             assert not any(topic.left_out for topic in streamlog.mirror(source, target).topics)
             assert retention(target) == expected_ms
         assert target.topic("a").config_overrides == {"retention.ms": "5"}
+
+
+def test_option_that_alter_config_overrides_is_reported(tmp_path, caplog):
+    with streamlog.open(tmp_path, log_retention_ms="365d") as cluster:
+        cluster.alter_config({"log_retention_ms": "730d"})
+    for options in ({}, {"log_retention_ms": "730d"}):
+        streamlog.open(tmp_path, **options).close()
+    assert "option-overridden" not in caplog.text
+    streamlog.open(tmp_path, log_retention_ms=-1).close()
+    assert "the value -1 that was passed to open is ignored" in caplog.text

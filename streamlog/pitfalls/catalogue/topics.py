@@ -12,6 +12,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If the order of a key's records matters, stop the producers until the group's lag is 0.",
     ),
     Pitfall(
+        "option-overridden",
+        "A retention or compaction option of `open` is ignored, because `cluster.alter_config` has set another value.",
+        "Pass the same value, or remove the other one with `cluster.alter_config({name: None})`.",
+    ),
+    Pitfall(
         "event-store-lacks-old-events",
         "A topic became an event store after some of its records had been deleted, so histories may be incomplete.",
         "If they matter, copy them from a backup into a new event store.",
