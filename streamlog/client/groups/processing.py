@@ -217,7 +217,7 @@ class ProcessRun(GroupRun):
         if timestamp in (None, NO_TIMESTAMP):
             timestamp = NO_TIMESTAMP
         else:
-            timestamp = buffer.checked_timestamp(timestamp)
+            timestamp = buffer.checked_timestamp(timestamp, count=0)  # sending counts it if it has expired
         return topic, Record(topic, partition, -1, timestamp, key, value, headers)
 
 

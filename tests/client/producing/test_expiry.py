@@ -152,3 +152,13 @@ def test_asyncio_counts_deferred_records_once(caplog: Any) -> None:
 
     asyncio.run(main())
     assert " 7 records " in warnings_in(caplog)[-1]
+
+
+def test_record_that_process_forwards_is_counted_once(cluster: Any, caplog: Any) -> None:
+    cluster.create_topic("t", partitions=2, retention_ms=-1)
+    cluster.create_topic("out")
+    with cluster.producer() as producer:
+        producer.send("t", b"v", timestamp=days_ago(30))
+    cluster.process(cluster.consumer_group("g", ["t"]), lambda record: record, to="out", stop_at_end=True)
+    [message] = warnings_in(caplog)
+    assert "1 record had" in message
