@@ -5,11 +5,13 @@ from __future__ import annotations
 import subprocess
 import sys
 import time
+from contextlib import suppress
 from typing import Any
 
 import pytest
 
 import streamlog
+from streamlog.errors import ClosedError
 
 
 @pytest.fixture
@@ -23,7 +25,11 @@ def written(store: str) -> Any:
             with pytest.raises(ZeroDivisionError), producer.transaction():
                 producer.send("logs", b"aborted").result(10)
                 _ = 1 / 0
-        with cluster.producer(transactional_id="t-open") as producer, producer.transaction():
+        with (
+            cluster.producer(transactional_id="t-open") as producer,
+            suppress(ClosedError),
+            producer.transaction(),
+        ):
             producer.send("logs", b"open").result(10)
             yield cluster
 
