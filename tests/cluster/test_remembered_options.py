@@ -237,3 +237,14 @@ def test_option_that_alter_config_overrides_is_reported(tmp_path, caplog):
     assert "option-overridden" not in caplog.text
     streamlog.open(tmp_path, log_retention_ms=-1).close()
     assert "the value -1 that was passed to open is ignored" in caplog.text
+
+
+def test_error_for_a_different_value_gives_the_remedy() -> None:
+    from streamlog.cluster.sharing.terms import check_remembered, terms_of
+    from streamlog.config import ClusterConfig
+
+    wanted = terms_of("off", ClusterConfig(log_retention_ms=-1), remembered=["log.retention.ms"])
+    with pytest.raises(
+        ConfigError, match=r"omit it and call cluster.alter_config\({'log_retention_ms': -1}\)"
+    ):
+        check_remembered("data", 1, wanted, {"log_retention_ms": 1000})
