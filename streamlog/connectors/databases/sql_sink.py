@@ -33,7 +33,14 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
 from streamlog.connectors.databases.dialects import database_for
-from streamlog.connectors.databases.entries import RowEntry, entry_of, is_captured, table_of
+from streamlog.connectors.databases.entries import (
+    ALTERNATE_KEY,
+    KEY,
+    RowEntry,
+    entry_of,
+    is_captured,
+    table_of,
+)
 from streamlog.connectors.databases.moved_keys import MovedKeys
 from streamlog.connectors.databases.postgres_copy import copies, copy_rows
 from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, orders_to_try
@@ -87,6 +94,7 @@ class SqlSink(Sink):
     def __init__(self, database: Database, table: str | None, key: str | None, auto_evolve: bool) -> None:
         self._database = database
         self._table = table
+        self.may_replace_events = key is None
         self._definitions = TableDefinitions(database, key, auto_evolve)
         self._identity = RowIdentity(database, key)
         self._targets: dict[str, Target] = {}
@@ -146,6 +154,19 @@ class SqlSink(Sink):
             )
             pitfalls.warn("written-keys-unchecked", f"connector {connector!r}", message, count=0)
         self._apply([], markers)
+
+    def remedy_for_replacing(self, record: Record) -> str | None:
+        entry = entry_of(record)
+        target = self._targets.get(self._table or entry.table or record.topic)
+        if target is None or not target.is_inferred:  # the user has chosen the primary key
+            return None
+        is_by_parts = isinstance(entry.key, dict) and target.by_column(entry.key).keys() == set(target.keys)
+        if not is_by_parts and target.keys not in ([KEY], [ALTERNATE_KEY]):
+            return None
+        return (
+            "To keep every record, write to a new table, and set key= to a unique field or remove the keys with "
+            f"transform=. If one row per key is intended, set key={','.join(target.keys)!r}"
+        )
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         self._write(records, positions, may_wait=False)

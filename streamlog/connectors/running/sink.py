@@ -32,6 +32,8 @@ class Sink:
     """The form into which registered data is decoded: `"json"`, `"columns"`, or `None` to leave it as it is."""
     stores_keys_as_text = False
     """Whether a registered key needs the same spelling in every version of its schema."""
+    may_replace_events = False
+    """Whether the sink keeps one row or document per key, although the user has not asked for that."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None
@@ -51,6 +53,10 @@ class Sink:
 
     def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
         """Inspect the records before `positions`. They are read on demand; `None` represents deleted ones."""
+
+    def remedy_for_replacing(self, record: Record) -> str | None:
+        """Return the advice for a written record whose key was written before, or `None` if none is needed."""
+        return None
 
     def close(self) -> None:
         """Release connections. The sink may be used again."""

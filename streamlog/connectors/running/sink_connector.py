@@ -33,6 +33,7 @@ from streamlog.client.groups.resent_copies import records_for
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
+from streamlog.connectors.running.replaced_rows import ReplacedRows
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.errors import CommitFailedError, IllegalStateError
@@ -78,6 +79,7 @@ class SinkConnector(Connector):
         self._history = OffsetHistory(cluster, self._group_id)
         self._timelines = Timelines(cluster)
         self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
+        self._replaced_rows = ReplacedRows(cluster, topics, self._sink)
         self._batch: list[Record] = []
         self._batch_bytes = 0
         self._batch_since_ms = 0
@@ -309,6 +311,8 @@ class SinkConnector(Connector):
                 self._sink.write_from(list(made), places)  # a function may modify its argument
             except Refused as error:
                 self._refuse(letters, _with_originals(error, made, originals), PUT)
+            else:
+                self._replaced_rows.on_written(made)
         return True
 
     @cached_property
@@ -351,9 +355,11 @@ class SinkConnector(Connector):
         positions = self._positions.offer(self._consumer, partitions)
         while True:
             try:
-                if may_wait:
-                    return bool(self._sink.write_if_complete(list(made), positions))
-                self._sink.write(list(made), positions)
+                if not may_wait:
+                    self._sink.write(list(made), positions)
+                elif not self._sink.write_if_complete(list(made), positions):
+                    return False
+                self._replaced_rows.on_written(made)
                 return True
             except Refused as error:
                 refused = _with_originals(error, made, originals)

@@ -131,7 +131,7 @@ NO_FIELDS: Final = b"}"
 def search(
     url: str,
     *,
-    key_ignore: bool = False,
+    key_ignore: bool | None = None,
     timestamp: bool = True,
     compression: bool = False,
     headers: Mapping[str, str] | None = None,
@@ -148,7 +148,7 @@ def search(
             `logs-%Y.%m.%d`, and defaults to the topic name. After a path prefix, write that default as
             `{topic}`. A query string such as `?pipeline=NAME` is passed to the server.
         key_ignore: Whether to write one document per record even if it has a key. Data streams require this
-            for records with keys.
+            for records with keys. The default is like `False`, but warns if events replace each other.
         timestamp: Whether to add the record's timestamp to documents that have no `@timestamp`.
         compression: Whether to compress requests with gzip, which helps with distant servers.
         headers: Extra request headers, such as `{"Authorization": "ApiKey ..."}`.
@@ -182,11 +182,12 @@ class SearchSink(HttpSink):
     records_max = 5_000
     reads = "json"
 
-    def __init__(self, client: HttpClient, index: str, key_ignore: bool, timestamp: bool) -> None:
+    def __init__(self, client: HttpClient, index: str, key_ignore: bool | None, timestamp: bool) -> None:
         self._client = client
         self._index = index
         self._key_ignore = key_ignore
         self.stores_keys_as_text = not key_ignore
+        self.may_replace_events = key_ignore is None
         self._warns_about_keys = "%" in index
         self._timestamp = timestamp
         path, _, query = client.target.partition("?")
@@ -204,6 +205,11 @@ class SearchSink(HttpSink):
         self._write(records, places, refused)
         if refused:
             raise Refused(refused)
+
+    def remedy_for_replacing(self, record: Record) -> str:
+        return (
+            "To keep every record, set key_ignore=True. If one document per key is intended, set it to False"
+        )
 
     # -- documents -------------------------------------------------------------------------------------------
 

@@ -272,7 +272,8 @@ def _split_options(
             raise ConfigError(f"connector {name!r}: there is no option {option!r}; {hint}", option=option)
     own = {option: value for option, value in {**defaults, **options}.items() if option in own_names}
     for option, value in own.items():
-        if isinstance(parameters[option].default, bool) and isinstance(value, str):  # "false" is truthy
+        is_flag = parameters[option].annotation in ("bool", "bool | None")
+        if is_flag and isinstance(value, str):  # "false" is truthy
             if value.lower() not in _BOOLEANS:
                 message = f"connector {name!r}: {option}={value!r}; allowed: true, false"
                 raise ConfigError(message, option=option, value=value)

@@ -50,6 +50,13 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Read them with `union_by_name=true`, or export the topic to a new directory.",
     ),
     Pitfall(
+        "sink-replaces-rows",
+        "A database or search sink keeps one row or document per key, and its topic seems to hold events, such "
+        "as orders that are keyed by customer.",
+        "Set `key=` to a unique field, or `key_ignore=True`. If replacing is intended, set `key=` to the key "
+        "column, or `key_ignore=False`.",
+    ),
+    Pitfall(
         "dated-index-with-keys",
         "A search index is named after the date, so one key can have a document in several indexes.",
         "Remove the date to keep one document per key, or set `key_ignore` to keep every record.",

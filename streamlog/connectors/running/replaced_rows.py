@@ -1,0 +1,72 @@
+"""Warn when a sink that keeps one row or document per key is given events, which then replace each other.
+
+The check covers the first records that a connector writes from each topic, so it costs nothing afterwards.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.flow_registry import components
+from streamlog.errors import StreamlogError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.connectors.running.sink import Sink
+    from streamlog.record import Record
+
+RECORDS_MAX: Final = 100_000
+
+
+class ReplacedRows:
+    """The keys that one connector has written."""
+
+    def __init__(self, cluster: Cluster, topics: list[str], sink: Sink) -> None:
+        self._cluster, self._sink = cluster, sink
+        self._first_places: dict[str, dict[bytes, tuple[int, int]]] = {topic: {} for topic in topics}
+        """For each topic that is still being checked, the partition and offset of each key's first record."""
+        self._counts: Counter[str] = Counter()
+
+    def on_written(self, records: list[Record]) -> None:
+        """Check a batch that the sink has stored. It may have been stored before."""
+        for topic, first_places in list(self._first_places.items()) if self._sink.may_replace_events else ():
+            own = [record for record in records if record.topic == topic]
+            replacing = []
+            for record in own:
+                place = record.partition, record.offset
+                if record.key is not None and first_places.setdefault(record.key, place) != place:
+                    replacing.append(record)
+            self._counts[topic] += len(own)
+            is_table = any(map(_is_row_change, own))
+            if replacing or is_table or self._counts[topic] >= RECORDS_MAX:
+                del self._first_places[topic]
+            remedy = self._sink.remedy_for_replacing(replacing[0]) if replacing and not is_table else None
+            if remedy is not None and not _holds_updates(self._cluster, topic):
+                message = (
+                    f"the sink keeps only the latest record of each key, so {len(replacing):,} of the first "
+                    f"{self._counts[topic]:,} records replaced an earlier one"
+                )
+                pitfalls.warn("sink-replaces-rows", f"topic {topic!r}", message, count=0, remedy=remedy)
+
+
+def _is_row_change(record: Record) -> bool:
+    """Return whether a record is a tombstone or comes from change data capture."""
+    return record.value is None or (bool(record.headers) and "__op" in dict(record.headers))
+
+
+def _holds_updates(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic is compacted, or is written by something whose keys may identify rows."""
+    with suppress(StreamlogError):  # if that cannot be determined, do not warn
+        writers = [writer for writer in components(cluster).values() if topic in writer.outputs]
+        return any(
+            "compact" in readable_config(cluster, name).get("cleanup.policy", "")
+            for name in (topic, *(name for writer in writers for name in writer.inputs))
+        ) or any(
+            writer.detail in ("SQL query", "HTTP") or any(step.store for step in writer.steps)
+            for writer in writers
+        )
+    return True
