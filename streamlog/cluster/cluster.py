@@ -610,9 +610,12 @@ class BrokerCluster:
             self.given_config, self.metadata.image.broker_configs, broker_id, self.unstored_options
         )
 
-    def delete_records(self, topic: str, partition: int, before_offset: int) -> int:
+    def delete_records(
+        self, topic: str, partition: int, before_offset: int, *, is_forced: bool = False
+    ) -> int:
         self.check_usable()
-        request, leader = api.DeleteRecords(topic, partition, before_offset), self.leader(topic, partition)
+        request = api.DeleteRecords(topic, partition, before_offset, is_forced=is_forced)
+        leader = self.leader(topic, partition)
         call = leader.call if self._peers is None else partial(self._peers.fetch_scheduler.call, leader)
         start: int = call(request, REQUEST_WAIT_MS)
         return start

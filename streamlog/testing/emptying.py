@@ -22,7 +22,6 @@ from streamlog.testing.observing import observing
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.cluster.topic import Topic
 
 RETIRED_SUBJECT: Final = "_streamlog_reset"
 """The soft-deleted subject under which the schemas of earlier tests keep their ids."""
@@ -49,7 +48,8 @@ def empty(cluster: Cluster, keeps_topics: bool) -> None:
                     group.delete()
         for topic in [cluster.topic(name) for name in cluster.topics if name != SCHEMAS_TOPIC]:
             if keeps_topics:
-                _delete_records(topic)
+                for number in range(len(topic)):
+                    brokers_of(cluster).delete_records(topic.name, number, -1, is_forced=True)
             else:
                 topic.delete()
         if not keeps_topics and FLOW_TOPIC in brokers_of(cluster).topics:
@@ -93,16 +93,6 @@ def _groups_in_use(cluster: Cluster) -> list[str]:
         else:
             in_use.append(name)
     return in_use
-
-
-def _delete_records(topic: Topic) -> None:
-    policy = topic.config["cleanup.policy"]
-    if "delete" not in policy:  # as in Kafka, such a topic rejects the request
-        topic.alter_config(cleanup_policy="compact,delete")
-    for partition in topic:
-        partition.delete_records(-1)
-    if "delete" not in policy:
-        topic.alter_config(cleanup_policy=policy)
 
 
 def _delete_subjects(cluster: Cluster) -> None:

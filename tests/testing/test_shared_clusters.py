@@ -214,6 +214,17 @@ def test_reset_keeps_topics_for_a_running_service(shared: SharedCluster, is_kafk
         assert (len(group.members()), prices.config["cleanup.policy"]) == (1, "compact")
 
 
+def test_reset_that_keeps_topics_empties_an_event_store(shared: SharedCluster) -> None:
+    store = shared.cluster.event_store("accounts")
+    version = store.append(b"a", [b"old"])
+    shared.reset(keep_topics=True)
+    assert (store.read(b"a"), store.last(b"a")) == ([], None)
+    with pytest.raises(errors.ConfigError, match="discard the snapshot"):
+        store.read(b"a", after=version)
+    store.append(b"a", [b"new"], expected=0)
+    assert [event.value for event in store.read(b"a")] == [b"new"]
+
+
 def test_queries_and_disconnected_clients_are_not_leaks(streamlog_cluster, kafka_bootstrap) -> None:
     streamlog_cluster.sql(TOTALS)
     with WireClient(kafka_bootstrap) as client:

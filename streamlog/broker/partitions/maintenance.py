@@ -182,14 +182,14 @@ def _delete_records(broker: Broker, turn: Turn, pending: Pending, request: api.D
     if partition is not None:
         replication = broker.replication
         leadership = None if replication is None else replication.check_leads(turn, partition.draft(turn), 1)
-        if partition.config.event_store:
+        if partition.config.event_store and not request.is_forced:
             raise PolicyViolationError(
                 f"cannot delete records from {partition.name}: it is an event store, whose reads and versions "
                 "depend on each key's whole history",
                 topic=partition.topic,
                 partition=partition.number,
             )
-        if not partition.config.deletes:  # Kafka, Partition.deleteRecordsOnLeader
+        if not (partition.config.deletes or request.is_forced):  # Kafka, Partition.deleteRecordsOnLeader
             raise PolicyViolationError(
                 f"cannot delete records from {partition.topic}-{partition.number}: its cleanup.policy is "
                 f"{','.join(partition.config.cleanup_policy)}, which does not include 'delete'",

@@ -160,6 +160,8 @@ class DeleteRecords(msgspec.Struct, frozen=True):
     partition: int
     before_offset: int
     timeout_ms: int = 30_000
+    is_forced: bool = False
+    """Whether to delete even from an event store or a compacted topic. For tests."""
 
 
 class TruncateTail(msgspec.Struct, frozen=True):
