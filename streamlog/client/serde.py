@@ -35,19 +35,23 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Protocol, overload
 
 import msgspec
 from typing_extensions import TypeVar
 
+from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.errors.wording import closest
 from streamlog.values.foreign_types import (
     decode_hook,
     encode_hook,
+    field_names,
     is_pydantic,
     pydantic_adapter,
     storing_defaults,
+    union_members,
 )
 
 if TYPE_CHECKING:
@@ -60,6 +64,9 @@ Serializer = Callable[[object], "bytes | None"]
 Deserializer = Callable[["bytes | None"], object]
 
 SHOWN_CHARS_MAX = 80
+UNION_MEMBERS = (
+    "pydantic models with a Literal field that names the type, or msgspec.Struct classes with tag=True"
+)
 _BYTES_TYPES = frozenset({bytes, type(None)})
 
 
@@ -192,7 +199,8 @@ def json(of_type: Any = None) -> Serde[Any]:
 
     Args:
         of_type: The type to decode into and validate against, such as a dataclass, `msgspec.Struct`,
-            pydantic model, `TypedDict` or `list[int]`. By default, any JSON value is accepted.
+            pydantic model, `TypedDict` or `list[int]`, or a union of pydantic models or of tagged structs.
+            By default, any JSON value is accepted.
 
     Returns:
         The serde.
@@ -362,22 +370,36 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
     encode_key = encoder(enc_hook=encode_hook, order="deterministic").encode
     if of_type is None:
         return Serde(encode, decoder().decode, name, encode_key)
-    adapter = pydantic_adapter(of_type) if is_pydantic(of_type) else None
+    classes = union_members(of_type)
+    is_model_union = len(classes) > 1 and all(map(is_pydantic, classes))
+    adapter = pydantic_adapter(of_type) if is_model_union or is_pydantic(of_type) else None
     if adapter is None:
         decode = _typed_decoder(of_type, decoder, codec, name)
     elif codec == "json":
         decode = adapter.validate_json
     else:
         decode = _chained(decoder().decode, adapter.validate_python)
-    if not _is_record_class(of_type):
+    if not (is_model_union or _is_record_class(of_type)):
         return Serde(encode, decode, name, encode_key)
+
+    @lru_cache
+    def omitted_fields(cls: type) -> list[str]:
+        """Return the fields of a subclass that pydantic does not write. msgspec writes all of them."""
+        declared = {field for base in classes if issubclass(cls, base) for field in field_names(base) or ()}
+        return [field for field in field_names(cls) or () if field not in declared]
 
     # Check the type when serializing. Otherwise only the consumer would notice a dict sent instead of an
     # Order.
     def checked(encode_one: Callable[[object], bytes]) -> Callable[[object], bytes]:
         def serialize(value: object) -> bytes:
-            if not isinstance(value, of_type):
-                raise TypeError(f"expected {of_type.__name__}, got {type(value).__name__}")
+            if (cls := type(value)) not in classes:
+                if not isinstance(value, classes):
+                    expected = " or ".join(member.__name__ for member in classes)
+                    raise TypeError(f"expected {expected}, got {cls.__name__}")
+                if adapter is not None and (omitted := omitted_fields(cls)):
+                    message = f"serde.{name} does not write the subclass's fields: {', '.join(omitted)}"
+                    pitfalls.warn("subclass-fields-dropped", f"class {cls.__name__}", message, count=0)
+                    omitted.clear()  # the cached list, so that later values cost nothing
             if adapter is not None:
                 value = adapter.dump_python(value, mode="json", by_alias=True)
             return encode_one(value)
@@ -401,6 +423,8 @@ def _typed_decoder(of_type: Any, decoder: Any, codec: str, name: str) -> Callabl
         allowed = (
             "a dataclass, msgspec.Struct, pydantic 2 model, TypedDict, NamedTuple or a type built of them"
         )
+        if "union" in str(error).lower():
+            allowed = f"the classes of a union to be {UNION_MEMBERS}"
         raise ConfigError(
             f"unsupported type for {name}: {error}; expected {allowed}",
             option=codec,

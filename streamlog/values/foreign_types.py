@@ -7,8 +7,9 @@ from __future__ import annotations
 
 import sys
 from collections import deque
-from collections.abc import Callable
-from typing import Any, get_origin
+from collections.abc import Callable, Collection
+from types import UnionType
+from typing import Annotated, Any, Union, get_args, get_origin
 
 import msgspec
 
@@ -18,9 +19,45 @@ def is_pydantic(of_type: object) -> bool:
     return isinstance(of_type, type) and hasattr(of_type, "__pydantic_validator__")
 
 
-def pydantic_adapter(of_type: type) -> Any:
-    """Create the `pydantic.TypeAdapter` of a type for which `is_pydantic` is true."""
+def pydantic_adapter(of_type: object) -> Any:
+    """Create the `pydantic.TypeAdapter` of a type for which `is_pydantic` is true, or of a union of them."""
     return sys.modules["pydantic"].TypeAdapter(of_type)
+
+
+def union_members(of_type: Any) -> tuple[Any, ...]:
+    """Return the members of a union other than None, without `Annotated` and aliases, or else the type itself."""
+    if type(of_type).__name__ == "TypeAliasType":
+        return union_members(of_type.__value__)
+    if get_origin(of_type) is Annotated:
+        return union_members(get_args(of_type)[0])
+    if get_origin(of_type) in (Union, UnionType):
+        return tuple(member for part in get_args(of_type) for member in union_members(part))
+    return () if of_type is type(None) else (of_type,)
+
+
+def field_names(cls: type) -> Collection[str] | None:
+    """Return the fields of a dataclass, `msgspec.Struct` or pydantic model, or None for another class."""
+    for attribute in ("__dataclass_fields__", "__struct_fields__", "model_fields"):
+        if (names := getattr(cls, attribute, None)) is not None:
+            return tuple(names)
+    return None
+
+
+def changed_class(written: Any, read: Any) -> tuple[type, type] | None:
+    """Return the class of an object in `written` and the one that it has in `read`, if any object's differs."""
+    if isinstance(read, (str, int, float)):
+        return None
+    if isinstance(written, (list, tuple)) and isinstance(read, (list, tuple)):
+        pairs = list(zip(written, read, strict=False))
+    elif isinstance(written, dict) and isinstance(read, dict):
+        pairs = [(item, read.get(name)) for name, item in written.items()]
+    elif (names := field_names(type(read))) is None:
+        return None
+    elif type(written) is type(read):
+        pairs = [(getattr(written, name, None), getattr(read, name, None)) for name in names]
+    else:
+        return None if field_names(type(written)) is None else (type(written), type(read))
+    return next(filter(None, (changed_class(*pair) for pair in pairs)), None)
 
 
 def is_numpy(value: object) -> bool:

@@ -12,4 +12,9 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To keep old records, call `alter_config(retention_ms=-1)` on the topic. To date them by their arrival, "
         "omit the timestamp.",
     ),
+    Pitfall(
+        "subclass-fields-dropped",
+        "The serde of a pydantic model was given an instance of a subclass, and writes only the model's own fields.",
+        "To keep them, declare a union of the subclasses, as in `serde.json(Opened | Closed)`.",
+    ),
 )
