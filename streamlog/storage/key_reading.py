@@ -4,7 +4,8 @@
     a transactional batch --the next marker of its producer--> committed, aborted, or still open
 
 As for a `read_committed` consumer, an open transaction hides its records and all later ones, but here only those
-of the same key. A key's history therefore only ever grows at its end.
+of the same key. A key's history therefore only ever grows at its end. The copy of a dead letter that is resent to one
+group is no part of that history.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Final
 from streamlog.errors import CorruptRecordError, InvalidRecordError
 from streamlog.format.batch import ControlType, parse_batch, parse_header, records_of, single_record_of
 from streamlog.format.batch_header import CONTROL, TRANSACTIONAL
+from streamlog.format.resent_headers import is_copy_for_group
 from streamlog.record import Record
 from streamlog.storage.key_index import key_slot, located_records, marker_slot
 from streamlog.storage.keys import BATCH_START, INDEX_BASE, INDEX_KEY, KEY, OFFSET_MAX, pack_key, unpack_key
@@ -30,9 +32,12 @@ _Candidate = tuple[int, memoryview, memoryview]
 class KeyReader:
     """A reader of keys in one log. It is valid while its snapshot or transaction is open."""
 
-    __slots__ = ("_indexed_end", "_log_id", "_partition", "_reader", "_topic")
+    __slots__ = ("_indexed_end", "_keeps_copies", "_log_id", "_partition", "_reader", "_topic")
 
-    def __init__(self, reader: Reader, log_id: int, topic: str, partition: int) -> None:
+    def __init__(
+        self, reader: Reader, log_id: int, topic: str, partition: int, *, keeps_copies: bool = False
+    ) -> None:
+        self._keeps_copies = keeps_copies
         self._reader, self._log_id, self._topic, self._partition = reader, log_id, topic, partition
         self._indexed_end = indexed_end(reader, log_id)
 
@@ -79,6 +84,14 @@ class KeyReader:
         self, key: bytes, last_offset: int, stored: memoryview, locations: memoryview
     ) -> tuple[list[Record], bool]:
         """Return a key's records in a batch, and whether they belong to a transaction."""
+        records, is_transactional = self._decoded(key, last_offset, stored, locations)
+        if not self._keeps_copies:
+            records = [record for record in records if not (record.headers and is_copy_for_group(record))]
+        return records, is_transactional
+
+    def _decoded(
+        self, key: bytes, last_offset: int, stored: memoryview, locations: memoryview
+    ) -> tuple[list[Record], bool]:
         topic, partition = self._topic, self._partition
         if locations:
             located = located_records(stored, last_offset, locations, topic, partition, key)

@@ -41,14 +41,14 @@ def increment_for_ever(folder, name, brokers):
     for number in itertools.count():
         key, attempt = random.choice(KEYS), f"{name}.{number}"
         last = store.last(key)
-        count, version = (0, 0) if last is None else (last.value[0], last.offset + 1)
+        count, expected = (0, 0) if last is None else (last.value[0], last.offset + 1)
         try:
-            version = store.append(key, [[count + 1, attempt]], expected=version)
+            store.append(key, [[count + 1, attempt]], expected=expected)
         except VersionConflictError:
             os.write(notes, f"conflict {attempt}\n".encode())
         else:
             os.write(notes, f"returned {attempt}\n".encode())
-            assert store.read(key, after=version - 1)[0].value[1] == attempt
+            assert store.read(key, after=expected)[0].value[1] == attempt
         time.sleep(0.002)
 
 

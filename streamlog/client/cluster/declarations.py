@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from streamlog.client.cluster.internals import admin_of, backend_of, is_remote
+from streamlog.core.cluster.topic_changes import is_event_store
 from streamlog.errors import TopicAlreadyExistsError
 
 if TYPE_CHECKING:
@@ -46,6 +47,8 @@ def check_declaration(
             if can_grow
             else ", because partitions cannot be removed"
         )
+        if is_event_store(backend_of(cluster).topic(name).config):
+            change = ", because an event store cannot change its partitions"
         raise mismatch("partitions", partitions, len(topic), change)
     if replication_factor not in (None, topic.replication_factor, original and original.replication_factor):
         change = f", or change it with cluster.reassign({name!r}, ...)"

@@ -33,6 +33,7 @@ from streamlog.errors import (
 )
 from streamlog.format.batch import seal_columnar
 from streamlog.record import NO_TIMESTAMP, Headers, Record
+from streamlog.values.foreign_types import changed_class
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
@@ -46,6 +47,9 @@ K = TypeVar("K", default=Any)
 V = TypeVar("V", default=Any)
 _SINGLE_EVENTS: Final = (str, bytes, bytearray, memoryview, Mapping)
 """Iterable types that the caller meant as one event."""
+_STALE_ADVICE: Final = (
+    "A restore or a copy of the topic changes versions: discard the snapshot, and read all events"
+)
 
 
 def partition_of(key: bytes, partitions: int) -> int:
@@ -89,6 +93,9 @@ class EventStore(Generic[K, V]):
         self._serialize = _serializer(cluster, name, key, value)
         self._key_of = record_deserializer(bound_deserializer(key, "key", cluster), "key")
         self._value_of = record_deserializer(bound_deserializer(value, "value", cluster), "value")
+        self._may_be_unreadable = any(
+            isinstance(spec, serde.Serde) or spec == "schema" for spec in (key, value)
+        )
 
     def __repr__(self) -> str:
         return f"<EventStore {self.name!r}>"
@@ -105,20 +112,26 @@ class EventStore(Generic[K, V]):
             The events, oldest first, and the key's current `version`.
 
         Raises:
+            ConfigError: The key has never had the version `after`, so the snapshot belongs to another history.
             SerializationError: The key is `None` or cannot be serialized.
             DeserializationError: An event cannot be deserialized.
         """
         _check_version("after", after)
         data, number = self._locate(key)
 
-        def read(reader: KeyReader, view: ReplicaState) -> tuple[list[Record], Record | None]:
-            records, _ = reader.read(data, max(after, view.log_start_offset), view.high_watermark)
-            return records, records[-1] if records else _last(data, reader, view) if after else None
+        def read(reader: KeyReader, view: ReplicaState) -> list[Record]:
+            return reader.read(data, max(after - 1, view.log_start_offset), view.high_watermark)[0]
 
         timeout_ms = milliseconds("read", timeout, DEFAULT_TIMEOUT_MS)
-        records, last = read_key(self._backend, self.name, number, data, read, timeout_ms)
-        history: History[K, V] = History(self._deserialized(records))
-        history.version = version_after(last)
+        records = read_key(self._backend, self.name, number, data, read, timeout_ms)
+        if after and not (records and version_after(records[0]) == after):
+            raise ConfigError(
+                f"invalid after={after}: key {key!r:.80} of {self.name!r} has never had that version. {_STALE_ADVICE}",
+                option="after",
+                value=after,
+            )
+        history: History[K, V] = History(self._deserialized(records[1:] if after else records))
+        history.version = version_after(records[-1] if records else None)
         return history
 
     def last(self, key: K, *, timeout: Seconds | None = None) -> Record[K, V] | None:
@@ -161,7 +174,8 @@ class EventStore(Generic[K, V]):
 
         Raises:
             VersionConflictError: The key's version is not `expected`, so nothing was stored. Read it again.
-            SerializationError: The key or an event cannot be serialized.
+            SerializationError: The key or an event cannot be serialized, or the store could not read it back
+                as an instance of the same class.
             RecordTooLargeError: Together, the events exceed the topic's `max.message.bytes`.
             ReadOnlyError: The cluster was opened with `mode="r"`.
             StreamlogTimeoutError: The append did not complete in time. If the error's `indefinite` is true,
@@ -222,17 +236,36 @@ class EventStore(Generic[K, V]):
         values, headers, timestamps = [], [], []
         for event in events:
             if isinstance(event, Record):
-                _, value, own_headers = self._serialize(key, event.value, check_headers(event.headers))
+                given, own_headers = event.value, check_headers(event.headers)
                 timestamps.append(_checked_timestamp(event.timestamp, now_ms))
             else:
-                _, value, own_headers = self._serialize(key, event, ())
+                given, own_headers = event, ()
                 timestamps.append(now_ms)
+            _, value, own_headers = self._serialize(key, given, own_headers)
+            if self._may_be_unreadable:
+                self._check_readable(given, Record(self.name, key=data, value=value, headers=own_headers))
             values.append(value)
             headers.append(own_headers)
         if not values:
             return None
         keys = [data] * len(values)
         return seal_columnar(keys, values, headers=headers if any(headers) else None, timestamps=timestamps)
+
+    def _check_readable(self, event: object, record: Record) -> None:
+        """Reject an event that would fail or mislead every later read of its key, since it cannot be deleted."""
+        problem = f"cannot append {event!r:.80} to {self.name!r}, because"
+        try:
+            if self._key_of is not None:
+                self._key_of(record)
+            read_back = record.value if self._value_of is None else self._value_of(record)
+        except DeserializationError as error:
+            raise SerializationError(f"{problem} it could not be read: {error}", topic=self.name) from error
+        if classes := changed_class(event, read_back):
+            raise SerializationError(
+                f"{problem} {classes[0].__name__} would be read as {classes[1].__name__}; declare a union of "
+                f"all the classes, which needs {serde.UNION_MEMBERS}",
+                topic=self.name,
+            )
 
     def _deserialized(self, records: list[Record]) -> list[Record]:
         key_of, value_of = self._key_of, self._value_of
@@ -252,9 +285,10 @@ class EventStore(Generic[K, V]):
         return events
 
     def _conflict(self, key: K, expected: int | None, actual: int) -> VersionConflictError:
+        advice = _STALE_ADVICE if (expected or 0) > actual else "Read it again and retry"
         return VersionConflictError(
             f"key {key!r:.80} of {self.name!r} has version {actual}, not the expected {expected}, so nothing was "
-            "appended; read it again and retry",
+            f"appended. {advice}",
             topic=self.name,
             key=key,
             expected=expected,

@@ -35,6 +35,8 @@ def read_key(
     key: bytes,
     read: Callable[[KeyReader, ReplicaState], ResultT],
     timeout_ms: int = DEFAULT_TIMEOUT_MS,
+    *,
+    keeps_copies: bool = False,
 ) -> ResultT:
     """Call `read` with a view that has every acknowledged record of a key, retrying during a failover."""
     end_offset: int | None = None
@@ -44,7 +46,7 @@ def read_key(
             partition = backend.partition(topic, number)
             view, snapshot = backend.leader_of(partition).reader.open(partition)
             with snapshot:
-                reader = KeyReader(snapshot, partition.log_id, topic, number)
+                reader = KeyReader(snapshot, partition.log_id, topic, number, keeps_copies=keeps_copies)
                 if end_offset is None:
                     end_offset = view.log_end_offset
                 if (
@@ -90,13 +92,13 @@ def _has_owner(backend: Any) -> bool:
 def records_between(
     backend: LogBackend, topic: str, number: int, key: bytes, start_offset: int, end_offset: int
 ) -> list[Record]:
-    """Return a key's committed records in a range of any partition, as bytes."""
+    """Return a key's committed records in a range of any partition, as bytes. They include resent copies."""
 
     def read(reader: KeyReader, view: ReplicaState) -> list[Record]:
         start, end = max(start_offset, view.log_start_offset), min(end_offset, view.high_watermark)
         return reader.read(key, start, end)[0]
 
-    return read_key(backend, topic, number, key, read)
+    return read_key(backend, topic, number, key, read, keeps_copies=True)
 
 
 def index_progress(backend: LogBackend, topic: str, number: int) -> tuple[int, int]:

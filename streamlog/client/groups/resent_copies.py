@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.format import resent_headers
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
@@ -25,9 +26,9 @@ if TYPE_CHECKING:
     from streamlog.record import Headers, Record
 
 POLL_SECONDS: Final = 0.25
-TIMESTAMP: Final = "__streamlog.resent.timestamp"
-GROUP: Final = "__streamlog.resent.group"
-TOPIC: Final = "__streamlog.resent.topic"
+TIMESTAMP: Final = resent_headers.TIMESTAMP
+GROUP: Final = resent_headers.GROUP
+TOPIC: Final = resent_headers.TOPIC
 
 
 def copy_headers(topic: str, group_id: str | None, timestamp: int) -> Headers:

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
-from streamlog.client.cluster.internals import images_of, topic_options
+from streamlog.client.cluster.internals import images_of, is_remote, topic_options
 from streamlog.client.cluster.options import RETENTION_OPTIONS
 from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_retention import cluster_retention, inherited_changes
@@ -38,7 +38,6 @@ EXCLUDED_OPTIONS: Final = frozenset(
         "message.timestamp.difference.max.ms",
         "leader.replication.throttled.replicas",  # these refer to the source's broker IDs
         "follower.replication.throttled.replicas",
-        "event.store",  # Kafka has no such option, and the copies have other offsets and so other versions
         "unclean.leader.election.enable",  # the target sets its own durability policy
     }
 )
@@ -191,7 +190,9 @@ def applicable_options(
     left_out: list[str] = []
     for option, value in sorted(options.items()):
         try:
-            known = bool(topic_options({option: value}))
+            known = bool(topic_options({option: value})) and not (
+                option == "event.store" and is_remote(target)
+            )
         except ConfigError:
             known = False
         exceeds_replicas = option == MIN_REPLICAS and value is not None and int(value) > replicas

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 import streamlog
-from streamlog import Record, serde
+from streamlog import Record, connectors, serde
 from streamlog.client.events import appending
 from streamlog.client.events.event_store import partition_of
 from streamlog.errors import (
@@ -67,9 +67,25 @@ def test_versions_reads_and_conflicts(cluster):
     assert store.last("a") == history[-1]
     assert values(store.read("a", after=first)) == [3, 4]
     assert values(store.read("a", after=history[0].offset + 1)) == [2, 3, 4]
-    for after in (third, third + 100):
-        assert (store.read("a", after=after), store.read("a", after=after).version) == ([], third)
+    assert (store.read("a", after=third), store.read("a", after=third).version) == ([], third)
+    for foreign in (store.read(NEIGHBOR).version, third + 1):
+        with pytest.raises(ConfigError, match=r"never had that version.*discard the snapshot"):
+            store.read("a", after=foreign)
+    with pytest.raises(VersionConflictError, match="discard the snapshot"):
+        store.append("a", [5], expected=third + 1)
     assert values(committed(cluster, "accounts")) == [b"1", b"2", b"10", b"3", b"4"]
+
+
+def test_resent_dead_letter_is_not_another_event(cluster):
+    store = accounts(cluster)
+    version = store.append("a", [100, -30])
+    group = cluster.consumer_group("projection", ["accounts"], value_deserializer="json")
+    group.run(lambda record: 1 / (record.value - 100), dead_letters="letters", stop_at_end=True)
+    assert connectors.resend(cluster, "letters").topics == {"accounts": 1}
+    history = store.read("a")
+    assert (values(history), history.version, store.last("a").value) == ([100, -30], version, -30)
+    store.append("a", [5], expected=version)
+    assert values(store.read("a", after=version)) == [5]
 
 
 def test_append_without_events_only_checks_the_version(cluster):

@@ -236,10 +236,12 @@ def test_console_searches_for_a_key_in_the_index(monkeypatch):
         assert search() == scanned != {0: [], 1: []}
 
 
-def test_mirror_copies_an_event_store_as_a_topic_without_retention():
+def test_mirror_keeps_an_event_store():
     with streamlog.open(":memory:") as source, streamlog.open(":memory:") as target:
         source.event_store("t", partitions=2).append(b"a", [b"1"])
         streamlog.mirror(source, target)
         config = target.topic("t").config
-        assert (config["retention.ms"], config.get("event.store")) == ("-1", None)
+        assert (config["retention.ms"], config.get("event.store")) == ("-1", "true")
         assert history(target.event_store("t"), b"a") == [1]
+        with pytest.raises(TopicAlreadyExistsError, match="an event store cannot change its partitions"):
+            target.event_store("t", partitions=8)
