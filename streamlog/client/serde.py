@@ -392,7 +392,8 @@ def _msgspec_serde(codec: str, of_type: Any, encoder: Any, decoder: Any) -> Serd
     # Order.
     def checked(encode_one: Callable[[object], bytes]) -> Callable[[object], bytes]:
         def serialize(value: object) -> bytes:
-            if (cls := type(value)) not in classes:
+            cls: type = type(value)
+            if cls not in classes:
                 if not isinstance(value, classes):
                     expected = " or ".join(member.__name__ for member in classes)
                     raise TypeError(f"expected {expected}, got {cls.__name__}")
