@@ -35,13 +35,14 @@ def enqueue_scheduled_jobs_early() -> list[Patch]:
 
 def enqueue_outside_the_transaction() -> list[Patch]:
     """Write due jobs with a plain producer, so that a move that fails is repeated."""
-    enqueue = transfer.Transfer._enqueue
+    enqueue, move = transfer.Transfer._enqueue, transfer.Transfer.move
 
-    def mutated(self: Any, producer: Any, jobs: Any) -> Any:
+    def mutated(self: Any, producer: Any, chosen: Any, *arguments: Any) -> Any:
         with self._cluster.producer() as plain:
-            return enqueue(self, plain, jobs)
+            enqueue(self, plain, {due.entry.key: due.job for due in chosen if due.job})
+        return move(self, producer, [due._replace(job=None) for due in chosen], *arguments)
 
-    return [(transfer.Transfer, "_enqueue", mutated)]
+    return [(transfer.Transfer, "move", mutated)]
 
 
 QUEUE_MUTATIONS = (
