@@ -114,7 +114,19 @@ def resend(
     selected = (
         None if offsets is None else _letters_at(cluster, topic, {_position(offset) for offset in offsets})
     )
-    run, runtime = _Run(cluster, topic, to, skip), runtime_of(cluster)
+    return _complete(_Run(cluster, topic, to, skip), cluster, topic, selected)
+
+
+def discard(cluster: Cluster, topic: str, positions: Iterable[Position]) -> None:
+    """Mark dead letters as skipped, so that they are no longer pending and are never resent."""
+    _complete(
+        _Discarding(cluster, topic, None, True), cluster, topic, _letters_at(cluster, topic, set(positions))
+    )
+
+
+def _complete(run: _Run, cluster: Cluster, topic: str, selected: list[Record] | None) -> Resent:
+    """Handle the selected letters or all, and start again whenever another call fences this one."""
+    runtime = runtime_of(cluster)
     while True:
         try:
             with cluster.producer(
@@ -410,6 +422,13 @@ _LatestByKey = dict[bytes | None, dict[int, _Latest]]
 
 def _checksum(record: Record) -> int:
     return -1 if record.value is None else zlib.crc32(record.value)
+
+
+class _Discarding(_Run):
+    """One call of `discard`."""
+
+    def _original(self, letter: Record) -> None:
+        return None
 
 
 class _Destination:
