@@ -76,6 +76,8 @@ class SinkConnector(Connector):
         self._sink = sink if isinstance(sink, Sink) else CustomSink(sink)
         self._consumer: Consumer | None = None
         self._group_id = SINK_PREFIX + name
+        self._own_count = 0
+        """The number of records in the last batch, without the resent copies for other groups."""
         self._history = OffsetHistory(cluster, self._group_id)
         self._timelines = Timelines(cluster)
         self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
@@ -199,7 +201,7 @@ class SinkConnector(Connector):
         if self._batch and not self._held:  # the caller of `stop` expects the buffered records to be written
             self._write(self._batch, letters)
             self._commit(consumer)
-            self.succeed(len(self._batch))
+            self.succeed(self._own_count)
 
     def _commit(self, consumer: Consumer) -> None:
         if self._sink.keeps_positions:
@@ -247,7 +249,7 @@ class SinkConnector(Connector):
                 if is_interrupted or not self._is_retryable:
                     self._rewind(consumer, records)
                     return
-        self.succeed(len(records))
+        self.succeed(self._own_count)
         self._refused.clear()
         self._sent_letters.clear()
 
@@ -294,7 +296,9 @@ class SinkConnector(Connector):
         made: list[Record] = []
         originals: list[Record] = []  # a list of pairs would trigger full garbage collections
         undecodable: list[Refusal] = []
-        decoded, undecoded = self._decoded(records_for(self._group_id, records), undecodable)
+        own = records_for(self._group_id, records)
+        self._own_count = len(own)
+        decoded, undecoded = self._decoded(own, undecodable)
         self._refuse(letters, undecodable, CONVERSION)
         for result, original in self.refusals.changed(decoded, refused):
             made.append(result)
