@@ -193,6 +193,7 @@ def test_warning_about_other_readers_leaves_out_sinks(cluster, has_group, caplog
     connectors.resend(cluster, "dead")
     named = [text.split(":")[0] for text in warnings(caplog) if "resend-reaches-others" in text]
     assert named == ["topic 'orders' is also read by 'audit'"] * has_group
+    assert run("sink", cluster, id, "revenue").records == 0
 
 
 def test_table_of_another_application_ignores_a_copy_also_when_it_is_restored(cluster):
