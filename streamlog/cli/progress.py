@@ -10,10 +10,10 @@ REDRAW_MS: Final = 100
 BAR_WIDTH: Final = 28
 
 
-class Progress:
+class ProgressBar:
     """The base class of progress bars. It displays nothing, and is used when progress is hidden."""
 
-    def __enter__(self) -> Progress:
+    def __enter__(self) -> ProgressBar:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -26,7 +26,7 @@ class Progress:
         """Remove the bar from the screen."""
 
 
-class PlainProgress(Progress):
+class PlainProgress(ProgressBar):
     """A one-line progress bar for terminals without rich."""
 
     def __init__(self, stream: IO[str], title: str, total: int | None, unit: str) -> None:
@@ -70,7 +70,7 @@ class PlainProgress(Progress):
             self._width = 0
 
 
-class RichProgress(Progress):
+class RichProgress(ProgressBar):
     """A bar with rate and remaining time."""
 
     def __init__(self, progress: Any, title: str, total: int | None) -> None:
@@ -93,10 +93,10 @@ class RichProgress(Progress):
         self._progress.stop()
 
 
-def make_progress(stream: IO[str], shown: bool, title: str, total: int | None, unit: str) -> Progress:
+def make_progress(stream: IO[str], shown: bool, title: str, total: int | None, unit: str) -> ProgressBar:
     """Return a rich or plain progress bar, or an invisible one if `shown` is false."""
     if not shown:
-        return Progress()
+        return ProgressBar()
     try:
         from rich.console import Console
         from rich.progress import (

@@ -16,7 +16,7 @@ from typing import IO, Any, BinaryIO
 import msgspec
 
 from streamlog.cli.failures import about
-from streamlog.cli.progress import Progress, make_progress
+from streamlog.cli.progress import ProgressBar, make_progress
 from streamlog.errors.wording import readable, readable_lines
 from streamlog.runtime import platform
 
@@ -126,7 +126,7 @@ class Terminal:
         """Print a message of one line to stderr, even with --quiet."""
         print_error(readable(text), self._stderr)
 
-    def progress(self, title: str, total: int | None, unit: str) -> Progress:
+    def progress(self, title: str, total: int | None, unit: str) -> ProgressBar:
         """Return a progress bar as a context manager. It is shown on stderr if that is a terminal."""
         return make_progress(self._stderr, self.shows_progress, readable(title), total, unit)
 

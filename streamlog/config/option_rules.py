@@ -171,8 +171,8 @@ class Choice(Rule, frozen=True):
 
             if re.fullmatch(self.pattern, word):
                 return word
-        folded = word.lower()
-        raise Refused(self.suggestions.get(folded) or closest(folded, self.words))
+        lowercase = word.lower()
+        raise Refused(self.suggestions.get(lowercase) or closest(lowercase, self.words))
 
     def check_here(self, value: object) -> None:
         package = self.needs.get(value) if isinstance(value, str) else None

@@ -103,18 +103,18 @@ def encode_body(body: Body, count: int) -> bytes:
         return b""
     timestamps, keys, values, headers, offsets = body
     if isinstance(timestamps, list):
-        timestamps = _fold_ints(timestamps)
+        timestamps = _collapse_ints(timestamps)
     if isinstance(offsets, list):
-        offsets = _fold_offsets(offsets)
+        offsets = _collapse_offsets(offsets)
     if isinstance(keys, list):
-        keys = _fold_bytes(keys)
+        keys = _collapse_bytes(keys)
     if isinstance(values, list):
         if count <= CONSTANT_RECORDS_MAX:
-            values = _fold_bytes(values)
+            values = _collapse_bytes(values)
     elif count > CONSTANT_RECORDS_MAX:
         values = [values] * count
     try:
-        return encode_columns((timestamps, keys, values, _fold_headers(headers), offsets))
+        return encode_columns((timestamps, keys, values, _collapse_headers(headers), offsets))
     except OverflowError as error:
         raise InvalidRecordError(
             f"a record timestamp is too far from the batch's base timestamp: {error}"
@@ -240,7 +240,7 @@ def _wrong_length(name: str, actual: int, expected: int) -> InvalidRecordError:
     )
 
 
-def _fold_ints(column: list[int]) -> IntColumn:
+def _collapse_ints(column: list[int]) -> IntColumn:
     if not column:
         return 0
     first = column[0]
@@ -249,7 +249,7 @@ def _fold_ints(column: list[int]) -> IntColumn:
     return column
 
 
-def _fold_offsets(column: list[int]) -> IntColumn:
+def _collapse_offsets(column: list[int]) -> IntColumn:
     if not column:
         return 0
     first, count = column[0], len(column)
@@ -257,7 +257,7 @@ def _fold_offsets(column: list[int]) -> IntColumn:
     return first if column[-1] - first == count - 1 else column
 
 
-def _fold_bytes(column: list[bytes | None]) -> BytesColumn:
+def _collapse_bytes(column: list[bytes | None]) -> BytesColumn:
     if not column:
         return None
     first = column[0]
@@ -266,7 +266,7 @@ def _fold_bytes(column: list[bytes | None]) -> BytesColumn:
     return column
 
 
-def _fold_headers(column: Sequence[Headers] | None) -> HeadersColumn:
+def _collapse_headers(column: Sequence[Headers] | None) -> HeadersColumn:
     if not column or not any(column):
         return None
     first = column[0]

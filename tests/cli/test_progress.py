@@ -7,14 +7,14 @@ import sys
 
 import pytest
 
-from streamlog.cli.progress import PlainProgress, Progress, RichProgress, make_progress
+from streamlog.cli.progress import PlainProgress, ProgressBar, RichProgress, make_progress
 
 
 def test_disabled_progress_writes_nothing() -> None:
     stream = io.StringIO()
     with make_progress(stream, False, "working", 10, "lines") as progress:
         progress.advance(3)
-    assert type(progress) is Progress and stream.getvalue() == ""
+    assert type(progress) is ProgressBar and stream.getvalue() == ""
 
 
 def test_rich_is_used_if_installed() -> None:

@@ -25,7 +25,7 @@ class HostedGroup(HostedMachine):
 
     def __init__(self, group_id: str, machine: GroupMachine, shard: CoordinatorShard) -> None:
         super().__init__(group_id, machine, shard)
-        self._published: GroupState = machine.shape
+        self._published: GroupState = machine.last_changed
         self._notified: tuple[State, int] = machine.state, machine.generation
         self.stable_generation = machine.generation  # the last generation counted in the rebalance metric
         self.is_idle = False  # True if unused since the last offset expiry check
@@ -40,15 +40,15 @@ class HostedGroup(HostedMachine):
         return self.machine.view()
 
     def publish(self) -> None:
-        shape = self.machine.shape
-        if shape is self._published:
+        last_changed = self.machine.last_changed
+        if last_changed is self._published:
             return  # only offsets or sessions changed: no earlier deadline, and nothing to notify
-        if shape.state is State.DEAD:  # deleted, so later requests get a new group
+        if last_changed.state is State.DEAD:  # deleted, so later requests get a new group
             self.machine = self.shard.coordinator.new_machine(self.name)
-            shape = self.machine.shape
+            last_changed = self.machine.last_changed
         self.shard.deadlines.note(self)
-        now = shape.state, shape.generation
+        now = last_changed.state, last_changed.generation
         if now != self._notified:
             self.notify()
             self._notified = now
-        self._published = shape  # last, so that an interrupted call repeats every step
+        self._published = last_changed  # last, so that an interrupted call repeats every step

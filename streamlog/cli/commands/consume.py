@@ -198,9 +198,9 @@ def _decoded(cluster: Any, records: list[Record]) -> list[Record]:
 
 
 def _no_bar() -> Any:
-    from streamlog.cli.progress import Progress
+    from streamlog.cli.progress import ProgressBar
 
-    return Progress()
+    return ProgressBar()
 
 
 def _check(arguments: argparse.Namespace) -> None:

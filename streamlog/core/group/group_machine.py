@@ -125,12 +125,12 @@ class GroupMachine(Machine):
         """The pending offsets of open transactions."""
         # True if `_offsets` is shared with a copy made by `fork`, so it must be copied before a write.
         self._are_offsets_shared = False
-        self.shape = self.group
+        self.last_changed = self.group
         """The group's state as of its last change other than a session extension.
 
         Compare it with `is` to detect such changes.
         """
-        self._view: tuple[GroupState, GroupView] | None = None  # the last `shape` and its cached view
+        self._view: tuple[GroupState, GroupView] | None = None  # `last_changed` and its cached view
 
     # -- queries -------------------------------------------------------------------------------------------
 
@@ -148,9 +148,9 @@ class GroupMachine(Machine):
         return self.group.generation
 
     def view(self) -> GroupView:
-        cached, shape = self._view, self.shape
-        if cached is None or cached[0] is not shape:
-            cached = self._view = (shape, GroupView.of(self.group_id, shape))
+        cached, last_changed = self._view, self.last_changed
+        if cached is None or cached[0] is not last_changed:
+            cached = self._view = (last_changed, GroupView.of(self.group_id, last_changed))
         return cached[1]
 
     def committed(self, topic: str, partition: int) -> OffsetAndMetadata | None:
@@ -278,7 +278,7 @@ class GroupMachine(Machine):
         """Return an independent copy of the machine. The offsets are copied on write."""
         other = GroupMachine(self.group_id, self.limits, self.incarnation, self._new_member_id)
         other.group = self.group
-        other.shape = self.shape
+        other.last_changed = self.last_changed
         other._offsets = self._offsets
         other._held = self._held.copy()
         self._are_offsets_shared = other._are_offsets_shared = True
@@ -349,7 +349,7 @@ class GroupMachine(Machine):
                 assert group_id == self.group_id, f"record of group {group_id} replayed to {self.group_id}"
                 group = _replayed(self.group, decoded, value)
                 group.version = self.group.version + 1
-                self.group = self.shape = group
+                self.group = self.last_changed = group
             case None:
                 pass  # unknown record type
 
@@ -392,7 +392,7 @@ class GroupMachine(Machine):
         # Check a large group only on state transitions. Checking on every request would take quadratic time.
         if __debug__ and (len(group.members) <= CHECKED_MEMBERS_MAX or group.state is not present.state):
             group.check()
-        self.group = self.shape = group
+        self.group = self.last_changed = group
 
 
 def _replayed(before: GroupState, key: GroupKey | TargetKey | MemberKey, value: Value) -> GroupState:

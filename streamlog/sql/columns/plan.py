@@ -323,7 +323,7 @@ class Plan:
         if query.where is not None and self.rows.check(query.where).type.name not in ("BOOLEAN", "ANY"):
             raise error_at(text, query.where.at, query.where.width, "WHERE requires a boolean condition")
         if self.is_grouped:
-            self._fold()
+            self._plan_groups()
         else:
             for expression in results:
                 self.rows.check(expression)
@@ -415,7 +415,7 @@ class Plan:
 
     # -- grouping ----------------------------------------------------------------------------------------
 
-    def _fold(self) -> None:
+    def _plan_groups(self) -> None:
         """Rewrite SELECT, HAVING and ORDER BY in terms of the grouping keys and aggregates."""
         types: dict[str, SqlType] = {}
         computed: dict[Any, str] = {}

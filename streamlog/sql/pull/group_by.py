@@ -228,7 +228,7 @@ class _Argument:
             append_by_key(self.by_key, keys, column, 0 if keeps_all else self._direction)
 
     def flush(self) -> None:
-        """Fold the buffered values into the partials."""
+        """Add the buffered values to the partials."""
         by_key = _without_nulls(self.by_key) if self._has_nulls else self.by_key
         for user in filter(self._gathers, self.users):
             user.add(by_key)

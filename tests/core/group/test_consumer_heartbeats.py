@@ -64,9 +64,9 @@ def group() -> Group:
 
 def test_unchanged_heartbeat_only_extends_the_session(group: Group) -> None:
     group.heartbeat("b", 3)
-    group.now_ms, group.log, shape = 50, {}, group.machine.shape
+    group.now_ms, group.log, last_changed = 50, {}, group.machine.last_changed
     group.heartbeat("b", 3)
-    assert not group.log and group.machine.shape is shape
+    assert not group.log and group.machine.last_changed is last_changed
     assert [group.members_at(ms) for ms in (99, 100, 150)] == [["a", "b"], ["b"], []]
 
 
