@@ -17,7 +17,7 @@ meter.count += n  "kafka.server:type=...,name=...,topic=orders" -> meter     sna
    report them when a snapshot is taken.
 
 Rates are exponentially weighted moving averages, as in Yammer Metrics, the library that Kafka uses. Yammer
-updates them every 5 seconds, while streamlog updates them on each read or `tick()`, which gives the same
+updates them every 5 seconds, while streamlog updates them on each read, which gives the same
 result for a steady rate. A histogram's `Count` covers its whole lifetime, and its other attributes cover the
 last 1024 values.
 
@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from streamlog.errors import ResourceNotFoundError
@@ -55,26 +55,13 @@ _DEFAULT_ATTRIBUTES = ("Value", "Count")
 _PLAIN = frozenset("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_-%. /@")
 
 
-class Counter:
-    """A counter that only its owner increments, with `counter.count += n`."""
+class Meter:
+    """A counter that its owner increments with `meter.count += n`. Rates per second are computed when it is read."""
 
-    __slots__ = ("count",)
-
-    def __init__(self) -> None:
-        self.count = 0
-
-    def read(self, now_ms: int) -> dict[str, float]:
-        """Return the metric's attributes at the monotonic time `now_ms`."""
-        return {"Count": self.count}
-
-
-class Meter(Counter):
-    """A counter that also reports rates per second, which are computed when it is read."""
-
-    __slots__ = ("_last_count", "_last_ms", "_rates", "_start_ms")
+    __slots__ = ("_last_count", "_last_ms", "_rates", "_start_ms", "count")
 
     def __init__(self, now_ms: int) -> None:
-        super().__init__()
+        self.count = 0
         self._start_ms = now_ms
         self._last_ms = now_ms
         self._last_count = 0
@@ -177,61 +164,30 @@ class WindowedRate:
         return (total - before) * 1_000 / max(1, elapsed_ms)
 
 
-class Gauge:
-    """A metric whose value comes from a function. The function must not block or make broker requests."""
-
-    __slots__ = ("_attribute", "_function")
-
-    def __init__(self, function: Callable[[], float], attribute: str = "Value") -> None:
-        self._function = function
-        self._attribute = attribute
-
-    def read(self, now_ms: int) -> dict[str, float]:
-        """Call the function and return its result under the gauge's attribute name."""
-        return {self._attribute: self._function()}
-
-
 Reading = tuple[str, "dict[str, float]"]
 """A full MBean name and its attributes."""
 
 Collector = Callable[[int], Iterable[Reading]]
 """A function that reports unregistered metrics. Each snapshot calls it with the monotonic time in ms."""
 
-_Metric = TypeVar("_Metric", Counter, Meter, Timer, Histogram)
+_Metric = TypeVar("_Metric", Meter, Timer)
 
 
 class MetricsRegistry:
-    """A set of metrics. Requesting an existing counter, meter, histogram or timer returns the same object."""
+    """A set of metrics. Requesting an existing meter or timer returns the same object."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        # (full MBean name, gauge attribute or "") -> (tags, metric)
-        self._metrics: dict[tuple[str, str], tuple[dict[str, str], Counter | Histogram | Gauge]] = {}
+        # full MBean name -> (tags, metric)
+        self._metrics: dict[str, tuple[dict[str, str], Meter]] = {}
         self._collectors: dict[Collector, None] = {}
         self._numbers: dict[str, int] = {}
         self.events = EventLog(clock)
         self.produced = ProducerCounts()
 
-    def counter(self, mbean: str, /, **tags: object) -> Counter:
-        """Return the counter with this MBean name and these tags, creating it if necessary."""
-        return self._add(mbean, tags, Counter())
-
     def meter(self, mbean: str, /, **tags: object) -> Meter:
         """Return the meter with this MBean name and these tags, creating it if necessary."""
         return self._add(mbean, tags, Meter(self._clock.monotonic_ms()))
-
-    def histogram(self, mbean: str, /, **tags: object) -> Histogram:
-        """Return the histogram with this MBean name and these tags, creating it if necessary."""
-        return self._add(mbean, tags, Histogram())
-
-    def gauge(
-        self, mbean: str, function: Callable[[], float], /, *, attribute: str = "Value", **tags: object
-    ) -> Gauge:
-        """Register a gauge, replacing any earlier gauge with the same name, tags and attribute."""
-        texts = {name: str(value) for name, value in tags.items()}
-        gauge = Gauge(function, attribute)
-        self._metrics[(full_name(mbean, texts), attribute)] = (texts, gauge)
-        return gauge
 
     def timer(self, mbean: str, /, **tags: object) -> Timer:
         """Return the timer with this MBean name and these tags, creating it if necessary."""
@@ -273,19 +229,10 @@ class MetricsRegistry:
             self._metrics.pop(key, None)
         return len(matching)
 
-    def tick(self) -> None:
-        """Update the rates of all meters, so that they reflect changes between snapshots."""
-        now_ms = self._clock.monotonic_ms()
-        for _, metric in list(self._metrics.values()):
-            if isinstance(metric, Meter):
-                metric.read(now_ms)
-
     def snapshot(self) -> Metrics:
         """Return the current values of all metrics."""
         now_ms = self._clock.monotonic_ms()
-        values: dict[str, dict[str, float]] = {}
-        for (name, _), (_, metric) in self._metrics.copy().items():
-            values.setdefault(name, {}).update(metric.read(now_ms))
+        values = {name: metric.read(now_ms) for name, (_, metric) in self._metrics.copy().items()}
         for collector in list(self._collectors):
             for name, attributes in collector(now_ms):
                 values.setdefault(name, {}).update(attributes)
@@ -293,11 +240,11 @@ class MetricsRegistry:
 
     def _add(self, mbean: str, tags: Mapping[str, object], metric: _Metric) -> _Metric:
         texts = {name: str(value) for name, value in tags.items()}
-        key = (full_name(mbean, texts), "")
-        _, present = self._metrics.setdefault(key, (texts, metric))
+        name = full_name(mbean, texts)
+        _, present = self._metrics.setdefault(name, (texts, metric))
         if type(present) is not type(metric):
             raise TypeError(
-                f"{key[0]} is already registered as a {type(present).__name__}, not a {type(metric).__name__}"
+                f"{name} is already registered as a {type(present).__name__}, not a {type(metric).__name__}"
             )
         return present
 
@@ -467,6 +414,11 @@ def _unquote(text: str, position: int) -> tuple[str, int]:
             characters.append(text[position])
         position += 1
     return "".join(characters), position + 1
+
+
+def mean_of(values: Sequence[float]) -> float:
+    """Return the average, or 0 if there are no values, as in Kafka."""
+    return sum(values) / len(values) if values else 0.0
 
 
 def _percentile(values: list[float], share: float) -> float:

@@ -35,6 +35,14 @@ def registry(clock: ManualClock) -> MetricsRegistry:
     return MetricsRegistry(clock)
 
 
+def report(
+    registry: MetricsRegistry, mbean: str, value: float, attribute: str = "Value", **tags: object
+) -> None:
+    """Register a collector that reports one constant value."""
+    name = full_name(mbean, {tag: str(text) for tag, text in tags.items()})
+    registry.collect(lambda now_ms: [(name, {attribute: value})])
+
+
 def test_tags_are_appended_to_the_kafka_metric_name(registry: MetricsRegistry) -> None:
     registry.meter(MESSAGES_IN, topic="orders").count += 3
     metrics = registry.snapshot()
@@ -46,7 +54,7 @@ def test_same_name_and_tags_return_the_same_metric(registry: MetricsRegistry) ->
     assert registry.meter(MESSAGES_IN, topic="a") is registry.meter(MESSAGES_IN, topic="a")
     assert registry.meter(MESSAGES_IN, topic="a") is not registry.meter(MESSAGES_IN, topic="b")
     with pytest.raises(TypeError, match="is already registered as a Meter"):
-        registry.histogram(MESSAGES_IN, topic="a")
+        registry.timer(MESSAGES_IN, topic="a")
 
 
 def test_a_steady_rate_is_seen_by_every_window(registry: MetricsRegistry, clock: ManualClock) -> None:
@@ -64,10 +72,10 @@ def test_each_rate_decays_with_its_own_window(registry: MetricsRegistry, clock: 
     meter = registry.meter(MESSAGES_IN)
     meter.count += 600
     clock.advance(60_000)
-    registry.tick()
+    registry.snapshot()
     for _ in range(12):  # one idle minute
         clock.advance(5_000)
-        registry.tick()
+        registry.snapshot()
     attributes = registry.snapshot()[MESSAGES_IN]
     assert attributes["OneMinuteRate"] == pytest.approx(10 * math.exp(-1))
     assert attributes["FiveMinuteRate"] == pytest.approx(10 * math.exp(-1 / 5))
@@ -85,7 +93,7 @@ def test_rate_does_not_depend_on_how_often_it_is_read() -> None:
             for _ in range(60_000 // step_ms):
                 meter.count += burst * step_ms // 100
                 clock.advance(step_ms)
-                registry.tick()
+                registry.snapshot()
         readings.append(registry.snapshot().value(MESSAGES_IN, "OneMinuteRate"))
     assert readings == pytest.approx([readings[0]] * 3)
     assert readings[0] == pytest.approx(400 * math.exp(-1))
@@ -141,26 +149,10 @@ def test_empty_histogram_reads_zero_and_one_value_has_zero_deviation() -> None:
     assert read["StdDev"] == 0 and read["50thPercentile"] == 7 and read["Min"] == 7
 
 
-def test_gauges_are_evaluated_on_read_and_can_share_a_name(registry: MetricsRegistry) -> None:
-    lags = [5]
-    fetch = "kafka.consumer:type=consumer-fetch-manager-metrics"
-    registry.gauge(fetch, lambda: lags[0], attribute="records-lag-max")
-    registry.gauge(fetch, lambda: 2.5, attribute="records-consumed-rate")
-    lags[0] = 9
-    assert registry.snapshot()[fetch] == {"records-lag-max": 9, "records-consumed-rate": 2.5}
-    assert registry.snapshot().value(fetch, "records-lag-max") == 9
-
-
-def test_a_later_gauge_replaces_the_earlier(registry: MetricsRegistry) -> None:
-    registry.gauge("a:type=b", lambda: 1)
-    registry.gauge("a:type=b", lambda: 2)
-    assert registry.snapshot().value("a:type=b") == 2
-
-
 def test_remove_deletes_metrics_that_match_all_tags(registry: MetricsRegistry) -> None:
     for topic in ("orders", "clicks"):
         for partition in (0, 1):
-            registry.gauge("kafka.log:type=Log,name=Size", lambda: 1, topic=topic, partition=partition)
+            registry.meter("kafka.log:type=Log,name=Size", topic=topic, partition=partition)
     registry.meter(MESSAGES_IN)
     assert registry.remove(topic="orders", partition=1) == 1
     assert registry.remove(topic="clicks") == 2
@@ -170,8 +162,8 @@ def test_remove_deletes_metrics_that_match_all_tags(registry: MetricsRegistry) -
 
 
 def test_value_accepts_tags_in_any_order_and_uses_the_default_attribute(registry: MetricsRegistry) -> None:
-    registry.gauge("kafka.log:type=Log,name=Size", lambda: 77, topic="orders", partition=0)
-    registry.histogram(TOTAL_TIME, request="Produce").update(4)
+    report(registry, "kafka.log:type=Log,name=Size", 77, topic="orders", partition=0)
+    registry.timer(TOTAL_TIME, request="Produce").update(4)
     metrics = registry.snapshot()
     assert metrics.value("kafka.log:type=Log,name=Size", partition=0, topic="orders") == 77
     assert metrics.value("kafka.log:name=Size,partition=0,topic=orders,type=Log") == 77
@@ -210,11 +202,11 @@ def test_any_tag_value_round_trips_through_the_name(value: str) -> None:
 
 
 def test_prometheus_text(registry: MetricsRegistry, clock: ManualClock) -> None:
-    registry.counter("kafka.server:type=X,name=FailedPerSec", topic="b").count += 2
-    registry.gauge("kafka.log:type=Log,name=Size", lambda: 1.5, topic='we"ird\\\n', **{"client-id": "c"})
-    registry.counter("kafka.server:type=X,name=FailedPerSec", topic="a").count += 1
-    registry.gauge("a:type=nan", lambda: math.nan)
-    registry.gauge("a:type=inf", lambda: math.inf)
+    report(registry, "kafka.server:type=X,name=FailedPerSec", 2, "Count", topic="b")
+    report(registry, "kafka.log:type=Log,name=Size", 1.5, topic='we"ird\\\n', **{"client-id": "c"})
+    report(registry, "kafka.server:type=X,name=FailedPerSec", 1, "Count", topic="a")
+    report(registry, "a:type=nan", math.nan)
+    report(registry, "a:type=inf", math.inf)
     assert registry.snapshot().prometheus().split("\n") == [
         "# TYPE a_inf_Value gauge",
         "a_inf_Value +Inf",
@@ -269,7 +261,7 @@ def test_collectors_are_called_for_each_snapshot_until_unregistered(registry: Me
         return [(f"d:type=T,topic={name}", {"Value": 1}) for name in there]
 
     registry.collect(collect)
-    registry.gauge("d:type=T", lambda: 2, attribute="Other", topic="a")
+    report(registry, "d:type=T", 2, attribute="Other", topic="a")
     assert registry.snapshot()["d:type=T,topic=a"] == {"Other": 2, "Value": 1}
     there.remove("b")
     assert list(registry.snapshot()) == ["d:type=T,topic=a"]
@@ -285,12 +277,12 @@ def test_next_number_counts_per_name_without_repeats(registry: MetricsRegistry) 
 
 def test_prometheus_text_handles_unusual_names(registry: MetricsRegistry) -> None:
     """Every tag except `type` and `name` becomes a label, regardless of order and quoting."""
-    registry.gauge("d:name=N,type=T", lambda: 1, z="1", a="2")
-    registry.gauge("d:type=T,topic=x,name=M", lambda: 2, b="3")
-    registry.gauge('d:type=T,name="a,b"', lambda: 3, client='we"ird,=\\')
-    registry.gauge("plain", lambda: 4)
-    registry.gauge("plain", lambda: 5, tag="t")
-    registry.gauge("d:type=T,name=Q", lambda: 6, client="x,type=U", k="v")
+    report(registry, "d:name=N,type=T", 1, z="1", a="2")
+    report(registry, "d:type=T,topic=x,name=M", 2, b="3")
+    report(registry, 'd:type=T,name="a,b"', 3, client='we"ird,=\\')
+    report(registry, "plain", 4)
+    report(registry, "plain", 5, tag="t")
+    report(registry, "d:type=T,name=Q", 6, client="x,type=U", k="v")
     samples = [line for line in registry.snapshot().prometheus().split("\n") if line and line[0] != "#"]
     assert sorted(samples) == sorted(
         [
@@ -309,7 +301,7 @@ def test_prometheus_text_parses_shared_name_parts_once(
 ) -> None:
     for partition in range(50):
         for name in ("Size", "Start", "End", "Lag", "Segments"):
-            registry.gauge(f"kafka.log:type=Log,name={name}", lambda: 1, topic="t", partition=partition)
+            report(registry, f"kafka.log:type=Log,name={name}", 1, topic="t", partition=partition)
     parsed: list[str] = []
     real = metrics.parse_name
     monkeypatch.setattr(metrics, "parse_name", lambda name: parsed.append(name) or real(name))

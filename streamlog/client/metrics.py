@@ -22,7 +22,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from streamlog.errors import StreamlogError
-from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name
+from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name, mean_of
 from streamlog.runtime.activity import PROCESS
 
 if TYPE_CHECKING:
@@ -154,14 +154,14 @@ class ProducerTraffic:
                 "record-error-rate": rate("record-error", errors, now_ms),
                 "record-retry-total": retries,
                 "record-retry-rate": rate("record-retry", retries, now_ms),
-                "batch-size-avg": _mean(sizes),
+                "batch-size-avg": mean_of(sizes),
                 "batch-size-max": max(sizes, default=0),
                 "record-size-avg": batched / batch_records if batch_records else 0.0,
                 "records-per-request-avg": records / self.requests if self.requests else 0.0,
                 "compression-rate-avg": sum(sizes) / batched if batched else 0.0,
                 "request-total": self.requests,
                 "request-rate": rate("request", self.requests, now_ms),
-                "request-latency-avg": _mean(latencies),
+                "request-latency-avg": mean_of(latencies),
                 "request-latency-max": max(latencies, default=0.0),
                 "requests-in-flight": len(requests),
                 "buffer-total-bytes": producer.config.buffer_memory,
@@ -307,11 +307,11 @@ class ConsumerTraffic:
                 "bytes-consumed-rate": rate("bytes-consumed", size, now_ms),
                 "fetch-total": self._fetches,
                 "fetch-rate": rate("fetch", self._fetches, now_ms),
-                "fetch-latency-avg": _mean(times),
+                "fetch-latency-avg": mean_of(times),
                 "fetch-latency-max": max(times, default=0.0),
-                "fetch-size-avg": _mean(sizes),
+                "fetch-size-avg": mean_of(sizes),
                 "fetch-size-max": max(sizes, default=0),
-                "records-per-request-avg": _mean([count for count, _, _ in recent]),
+                "records-per-request-avg": mean_of([count for count, _, _ in recent]),
                 "records-missed-total": self._consumer.gaps.total,
                 "records-lag-max": max([lag for lag, _ in lags.values()], default=0),
                 "records-lead-min": min([lead for _, lead in lags.values()], default=0),
@@ -335,7 +335,7 @@ class ConsumerTraffic:
             "assigned-partitions": len(self._consumer.assigned),
             "commit-total": member.commits,
             "commit-rate": rate("commit", member.commits, now_ms),
-            "commit-latency-avg": _mean(commit_ms),
+            "commit-latency-avg": mean_of(commit_ms),
             "commit-latency-max": max(commit_ms, default=0.0),
             "heartbeat-total": member.heartbeats,
             "heartbeat-rate": rate("heartbeat", member.heartbeats, now_ms),
@@ -351,10 +351,6 @@ class ConsumerTraffic:
             * _HOUR_SECONDS,
             "last-rebalance-seconds-ago": _seconds_ago(member.last_rebalance_ms, now_ms),
         }
-
-
-def _mean(values: list[float] | list[int]) -> float:
-    return sum(values) / len(values) if values else 0.0
 
 
 def _seconds_ago(then_ms: int | None, now_ms: int) -> int:

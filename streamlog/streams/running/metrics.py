@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterator
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.cluster.internals import backend_of
-from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name
+from streamlog.metrics import RESERVOIR_VALUES_MAX, MetricsRegistry, Reading, WindowedRate, full_name, mean_of
 from streamlog.streams.rows.batch import running_max
 from streamlog.streams.running.profiler import Profile
 
@@ -81,11 +81,11 @@ class EngineMetrics:
             {
                 "process-total": self._records,
                 "process-rate": self._rates["process"].read(self._records, now_ms),
-                "process-latency-avg": _mean(work),
+                "process-latency-avg": mean_of(work),
                 "process-latency-max": max(work, default=0.0),
                 "commit-total": self._batches,
                 "commit-rate": self._rates["commit"].read(self._batches, now_ms),
-                "commit-latency-avg": _mean(commits),
+                "commit-latency-avg": mean_of(commits),
                 "commit-latency-max": max(commits, default=0.0),
             },
         )
@@ -94,14 +94,10 @@ class EngineMetrics:
             {
                 "dropped-records-total": dropped,
                 "dropped-records-rate": self._rates["dropped-records"].read(dropped, now_ms),
-                "record-lateness-avg": _mean([mean for mean, _ in lateness]),
+                "record-lateness-avg": mean_of([mean for mean, _ in lateness]),
                 "record-lateness-max": max([most for _, most in lateness], default=0),
                 "restore-remaining-records-total": sum(
                     [max(0, fold.until_offset - fold.next_offset) for fold in folds]
                 ),
             },
         )
-
-
-def _mean(values: list[float]) -> float:
-    return sum(values) / len(values) if values else 0.0

@@ -27,7 +27,7 @@ from streamlog.cluster.remote_clients.client_quotas import (
     Usage,
     throttling_of,
 )
-from streamlog.metrics import Reading, full_name
+from streamlog.metrics import Reading, full_name, mean_of
 from streamlog.wire.protocol.codec import Message, encode_response
 
 if TYPE_CHECKING:
@@ -130,11 +130,10 @@ class Throttle:
             tags = {"user": user, "client-id": client_id}
             mbean = full_name(f"kafka.server:type={kind}", {tag: name for tag, name in tags.items() if name})
             times = [time_ms for _, times_ms in uses.values() for time_ms in times_ms]
-            yield mbean, {attribute: sum([rate for rate, _ in uses.values()]), "throttle-time": _mean(times)}
+            yield (
+                mbean,
+                {attribute: sum([rate for rate, _ in uses.values()]), "throttle-time": mean_of(times)},
+            )
             for broker_id, (rate, times_ms) in uses.items() if has_several else ():
                 name = full_name(mbean, {"broker": str(broker_id)})
-                yield name, {attribute: rate, "throttle-time": _mean(times_ms)}
-
-
-def _mean(times_ms: list[int]) -> float:
-    return sum(times_ms) / len(times_ms) if times_ms else 0.0
+                yield name, {attribute: rate, "throttle-time": mean_of(times_ms)}
