@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any
 
 import pytest
@@ -12,10 +12,12 @@ from google_crc32c import value as crc32c
 from streamlog.errors import CorruptRecordError, InvalidRecordError
 from streamlog.format.batch import (
     HEADER_LAYOUT,
+    NO_TIMESTAMP,
     Batch,
     seal_columnar,
     seal_v2_columns,
 )
+from streamlog.record import Record
 
 T = 1_700_000_000_000
 SEALERS: dict[str, Callable[..., Batch]] = {"columnar": seal_columnar, "v2": seal_v2_columns}
@@ -52,3 +54,14 @@ def forge(batch: Batch, **fields: Any) -> bytes:
 def same_header(left: Batch, right: Batch) -> bool:
     names = set(Batch.__struct_fields__) - {"magic", "crc", "size_bytes", "payload"}
     return all(getattr(left, name) == getattr(right, name) for name in names)
+
+
+def seal_v2(records: Sequence[Record], **options: Any) -> Batch:
+    """Encode records as a batch in Kafka's layout, with the options of `seal_v2_columns`."""
+    return seal_v2_columns(
+        [record.key for record in records],
+        [record.value for record in records],
+        headers=[record.headers for record in records],
+        timestamps=[record.timestamp for record in records] or NO_TIMESTAMP,
+        **options,
+    )

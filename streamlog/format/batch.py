@@ -40,7 +40,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 from struct import error as struct_error
-from typing import Protocol
 
 from google_crc32c import value as crc32c
 
@@ -102,7 +101,6 @@ __all__ = [
     "seal_columnar",
     "seal_entries",
     "seal_one",
-    "seal_v2",
     "seal_v2_columns",
     "single_columns_of",
     "single_record_of",
@@ -264,19 +262,6 @@ def single_record_of(
 # Sealing
 
 
-class RecordLike(Protocol):
-    """The attributes of a record that `seal_v2` reads."""
-
-    @property
-    def timestamp(self) -> int: ...
-    @property
-    def key(self) -> bytes | None: ...
-    @property
-    def value(self) -> bytes | None: ...
-    @property
-    def headers(self) -> Headers: ...
-
-
 def seal_columnar(
     keys: Sequence[bytes | None] | None,
     values: Sequence[bytes | None],
@@ -434,35 +419,6 @@ def seal_entries(keys: Sequence[bytes], values: Sequence[bytes | None], timestam
     else:
         body = batch_v2.encode_body((0, list(keys), list(values), None, 0), count)
     return assemble(body, MAGIC_V2, 0, count, timestamp, timestamp, -1, -1, NO_SEQUENCE, count - 1)
-
-
-def seal_v2(
-    records: Sequence[RecordLike],
-    *,
-    offsets: Sequence[int] | None = None,
-    codec: Codec = Codec.NONE,
-    level: int | None = None,
-    producer_id: int = NO_PRODUCER_ID,
-    producer_epoch: int = NO_PRODUCER_EPOCH,
-    base_sequence: int = NO_SEQUENCE,
-    transactional: bool = False,
-    control: bool = False,
-) -> Batch:
-    """Encode record objects as a batch in Kafka's layout, for internal topics and tests."""
-    return seal_v2_columns(
-        [record.key for record in records],
-        [record.value for record in records],
-        headers=[record.headers for record in records],
-        timestamps=[record.timestamp for record in records] or NO_TIMESTAMP,
-        offsets=offsets,
-        codec=codec,
-        level=level,
-        producer_id=producer_id,
-        producer_epoch=producer_epoch,
-        base_sequence=base_sequence,
-        transactional=transactional,
-        control=control,
-    )
 
 
 def control_batch(

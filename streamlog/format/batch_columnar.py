@@ -8,8 +8,8 @@
     4 | offsets    | int, or array of int                         | the int (for the first record)
 
 Timestamps are relative to the base timestamp, and offsets to the base offset. A single int for the offsets
-means that they are consecutive. `COLUMNAR_LAYOUT` has this table as data, with the meaning of each column,
-and docs/internals/storage-format.md reproduces it.
+means that they are consecutive. docs/internals/storage-format.md reproduces this table, with the meaning of
+each column.
 
 A typical batch (distinct keys and values, no headers, no gaps) takes only a few bytes more than its keys and
 values, and a batch of one record is five scalars. msgspec checks the types while decoding, at no measurable
@@ -47,35 +47,6 @@ Body: TypeAlias = tuple[IntColumn, BytesColumn, BytesColumn, HeadersColumn, IntC
 
 CONSTANT_RECORDS_MAX = 1 << 20
 
-
-class ColumnLayout(msgspec.Struct, frozen=True, gc=False):
-    """One row of the layout table."""
-
-    name: str
-    msgpack: str
-    constant: str
-    meaning: str
-
-
-COLUMNAR_LAYOUT = (
-    ColumnLayout(
-        "timestamps", "int, or array of int", "the int", "record timestamp minus base timestamp, in ms"
-    ),
-    ColumnLayout("keys", "nil, bin, or array of (bin or nil)", "nil or the bin", "key; nil = no key"),
-    ColumnLayout("values", "nil, bin, or array of (bin or nil)", "nil or the bin", "value; nil = tombstone"),
-    ColumnLayout(
-        "headers",
-        "nil, or array of arrays of [str, bin or nil]",
-        "nil, or an array of one element",
-        "the record's headers; a nil column means that no record has headers",
-    ),
-    ColumnLayout(
-        "offsets",
-        "int, or array of int",
-        "the int (for the first record)",
-        "offset minus base offset; a single int means that the offsets are consecutive",
-    ),
-)
 
 DECODE_ERRORS = (msgspec.MsgspecError, RecursionError, UnicodeDecodeError)
 encode_columns = msgspec.msgpack.Encoder().encode  # takes a Body

@@ -130,10 +130,6 @@ class BatchHeader(msgspec.Struct, frozen=True, gc=False):
         return self.attributes & CONTROL != 0
 
     @property
-    def has_delete_horizon(self) -> bool:
-        return self.attributes & DELETE_HORIZON != 0
-
-    @property
     def delete_horizon_ms(self) -> int | None:
         """The time when this batch's tombstones and markers expire (KIP-534), or None if not yet set."""
         return self.base_timestamp if self.attributes & DELETE_HORIZON else None

@@ -35,7 +35,6 @@ from streamlog.format.batch_header import (
     MAGIC_COLUMNAR,
     MAGIC_V2,
     NO_LEADER_EPOCH,
-    TRANSACTIONAL,
     BatchHeader,
     pack_payload_header,
     pack_prefix,
@@ -100,26 +99,18 @@ class Batch(BatchHeader, frozen=True, gc=False):
         """Return a copy with one timestamp for all records. The body's deltas are kept but ignored."""
         return self._with_header(attributes=self.attributes | LOG_APPEND_TIME, max_timestamp=now_ms)
 
-    def with_producer(
-        self, producer_id: int, producer_epoch: int, base_sequence: int, transactional: bool | None = None
-    ) -> Batch:
+    def with_producer(self, producer_id: int, producer_epoch: int, base_sequence: int) -> Batch:
         """Return a copy with another producer id, epoch and sequence, as after an epoch bump (KIP-360)."""
-        attributes = self.attributes
-        if transactional is not None:
-            attributes = attributes & ~TRANSACTIONAL | (TRANSACTIONAL if transactional else 0)
         return self._with_header(
-            attributes=attributes,
-            producer_id=producer_id,
-            producer_epoch=producer_epoch,
-            base_sequence=base_sequence,
+            producer_id=producer_id, producer_epoch=producer_epoch, base_sequence=base_sequence
         )
 
-    def with_codec(self, codec: Codec, level: int | None = None) -> Batch:
+    def with_codec(self, codec: Codec) -> Batch:
         """Return the batch recompressed, for a topic whose compression.type differs from the producer's."""
         if codec == self.attributes & CODEC_MASK or not self.record_count:
             return self
         return self._with_header(
-            compress(codec, _plain_body(self.payload, self.attributes), level),
+            compress(codec, _plain_body(self.payload, self.attributes)),
             self.attributes & ~CODEC_MASK | codec,
         )
 

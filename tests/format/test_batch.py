@@ -19,10 +19,9 @@ from streamlog.format.batch import (
     parse_batch,
     parse_header,
     records_of,
-    seal_v2,
 )
 from streamlog.record import Record
-from tests.batch_samples import BAD, SEALERS, T, both_layouts, counts, forge, sample, seal
+from tests.batch_samples import BAD, SEALERS, T, both_layouts, counts, forge, sample, seal, seal_v2
 
 
 @both_layouts

@@ -7,7 +7,6 @@ from typing import Any
 import pytest
 
 from streamlog.errors import InvalidRecordError
-from streamlog.format import batch_columnar
 from streamlog.format.batch import (
     parse_batch,
     records_of,
@@ -16,12 +15,6 @@ from streamlog.format.batch import (
 )
 from streamlog.format.batch_columnar import CONSTANT_RECORDS_MAX, encode_columns
 from tests.batch_samples import T, forge, sample
-
-
-def test_module_docstring_matches_the_columnar_layout() -> None:
-    for index, column in enumerate(batch_columnar.COLUMNAR_LAYOUT):
-        doc = batch_columnar.__doc__ or ""
-        assert f"{index} | {column.name:10} | {column.msgpack:44} | {column.constant}" in doc
 
 
 def test_golden_columnar_bytes() -> None:

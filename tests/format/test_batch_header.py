@@ -77,7 +77,12 @@ def test_every_flag_combination_is_parsed() -> None:
     for bits in product([0, 1], repeat=4):
         attributes = sum(bit << shift for bit, shift in zip(bits, (3, 4, 5, 6), strict=True))
         batch = parse_batch(forge(sample("v2", 1), attributes=attributes))
-        flags = (batch.is_log_append_time, batch.is_transactional, batch.is_control, batch.has_delete_horizon)
+        flags = (
+            batch.is_log_append_time,
+            batch.is_transactional,
+            batch.is_control,
+            batch.delete_horizon_ms is not None,
+        )
         assert flags == tuple(bool(bit) for bit in bits)
 
 

@@ -21,8 +21,9 @@ from streamlog.format.batch import (
     seal_columnar,
     seal_v2_columns,
 )
+from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.format.batch_sealed import assemble, encode_body
-from tests.batch_samples import BAD, T, both_layouts, counts, same_header, sample
+from tests.batch_samples import BAD, T, both_layouts, counts, forge, same_header, sample
 
 header_strategy = st.tuples(st.text(max_size=4), st.none() | st.binary(max_size=8))
 bytes_strategy = st.none() | st.binary(max_size=20)
@@ -148,7 +149,7 @@ def test_retain(batch: Batch, data: st.DataObject) -> None:
 def test_delete_horizon_does_not_change_record_timestamps() -> None:
     """KIP-534: the base timestamp becomes the delete horizon, which consumers do not see."""
     batch = sample("v2", 6).retain([1, 2, 5], delete_horizon_ms=T + 86_400_000)
-    assert batch.has_delete_horizon and batch.base_timestamp == batch.delete_horizon_ms == T + 86_400_000
+    assert batch.base_timestamp == batch.delete_horizon_ms == T + 86_400_000
     assert [record.timestamp for record in batch.records("t", 0)] == [T + 2, T + 4, T]
     assert [record.offset for record in batch.records("t", 0)] == [1, 2, 5]
     again = batch.retain([1])
@@ -183,12 +184,12 @@ def test_log_append_time(layout: str, count: int) -> None:
 
 @both_layouts
 def test_with_producer_and_with_codec(layout: str) -> None:
-    batch = sample(layout, 50)
-    bumped = batch.with_producer(5, 6, 2**31 - 2, transactional=True)
+    batch = parse_batch(forge(sample(layout, 50), attributes=TRANSACTIONAL))
+    bumped = batch.with_producer(5, 6, 2**31 - 2)
     assert (bumped.producer_id, bumped.producer_epoch, bumped.base_sequence) == (5, 6, 2**31 - 2)
     assert bumped.last_sequence == 47  # wraps from 2**31 - 1 to 0
     assert bumped.is_transactional and bumped.with_producer(5, 7, 0).is_transactional
-    packed = bumped.with_codec(Codec.ZSTD, 5)
+    packed = bumped.with_codec(Codec.ZSTD)
     assert packed.codec == Codec.ZSTD and packed.size_bytes < batch.size_bytes
     assert parse_batch(packed.encode()).records("t", 0) == batch.records("t", 0)
     assert packed.with_codec(Codec.NONE) == bumped

@@ -10,11 +10,12 @@ from typing import Any
 
 import pytest
 
-from streamlog.format.batch import Batch, ControlType, control_batch, seal_columnar, seal_v2
+from streamlog.format.batch import Batch, ControlType, control_batch, seal_columnar
 from streamlog.record import Record
 from streamlog.storage import cleaner, log
 from streamlog.storage.cleaner import CompactionWork
 from streamlog.storage.env import Environment
+from tests.batch_samples import seal_v2
 
 LAYOUTS = ("columnar", "v2")
 Item = tuple[bytes | None, bytes | None, int]  # key, value, timestamp

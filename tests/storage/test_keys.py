@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from streamlog.format.batch_columnar import COLUMNAR_LAYOUT
+from streamlog.format import batch_columnar
 from streamlog.format.batch_header import HEADER_BYTES, HEADER_LAYOUT
 from streamlog.storage import keys
 from streamlog.storage.keys import (
@@ -60,9 +60,9 @@ def test_documented_layouts_match_the_code(name: str, layout: tuple[keys.Field, 
 
 
 def test_documented_columns_and_checkpoint_kinds_match_the_code() -> None:
-    assert table("COLUMNAR_LAYOUT") == [
-        [row.name, row.msgpack, row.constant, row.meaning] for row in COLUMNAR_LAYOUT
-    ]
+    rows = re.findall(r"^ +\d \| (.*)", batch_columnar.__doc__ or "", re.MULTILINE)
+    columns = [[cell.strip() for cell in row.split(" | ")] for row in rows]
+    assert [row[:3] for row in table("COLUMNAR_LAYOUT")] == columns
     assert table("CheckpointKind") == [[str(kind.value), kind.name] for kind in CheckpointKind]
 
 
