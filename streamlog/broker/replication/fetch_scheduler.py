@@ -45,7 +45,6 @@ class FetchScheduler:
     """The scheduler that assigns the pending fetches of a cluster's followers to threads."""
 
     def __init__(self, runtime: Runtime) -> None:
-        self._clock = runtime.clock
         self._wakes_cost = runtime.wakes_cost
         self._callers: dict[object, None] = {}
         self._marked: dict[ReplicaFetcher, None] = {}

@@ -68,17 +68,6 @@ class LeaseTable:
         self._check(now_ms)
         return sorted(broker_id for broker_id, end_ms in self._ends_ms.items() if end_ms > now_ms)
 
-    def next_deadline_ms(self) -> int | None:
-        """Return the latest time for the next check, or None if no lease can expire.
-
-        This is the next lease expiry or the end of the check interval, whichever comes first.
-        """
-        checked_ms = self._checked_ms
-        if checked_ms is None:
-            return None
-        ends_ms = [end_ms for end_ms in self._ends_ms.values() if end_ms > checked_ms]
-        return min(*ends_ms, checked_ms + self.check_interval_ms) if ends_ms else None
-
     def may_take_control(self, broker_id: int, controller_id: int, now_ms: int) -> bool:
         """Return whether a broker is live and no other live broker is the controller."""
         live = self.live(now_ms)

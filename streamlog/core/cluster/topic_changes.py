@@ -209,11 +209,11 @@ def decide_delete_topic(image: ClusterImage, name: str) -> TopicDeleted:
 
 
 def decide_change_config(
-    image: ClusterImage, name: str, changes: Mapping[str, str | None], *, replace: bool = False
+    image: ClusterImage, name: str, changes: Mapping[str, str | None]
 ) -> TopicConfigChanged:
-    """Set a topic's overrides, or reset those given as None. `replace` also resets all others."""
+    """Set a topic's overrides, or reset those given as None."""
     topic = image.topic(name)
-    config = _changed({} if replace else topic.config, changes)
+    config = _changed(topic.config, changes)
     if is_event_store(topic.config) and not is_event_store(config):
         raise PolicyViolationError(
             f"cannot unset {EVENT_STORE} of {name!r}: retention or compaction could then remove events that "

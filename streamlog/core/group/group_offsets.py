@@ -16,7 +16,6 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Mapping
-from typing import Final
 
 from streamlog.core.group.consumer_members import ConsumerMember
 from streamlog.core.group.group_draft import GroupDraft
@@ -55,8 +54,6 @@ from streamlog.errors import (
 from streamlog.record import OffsetAndMetadata, TopicPartition
 
 Offsets = Mapping[TopicPartition, CommittedOffset]
-
-NO_GENERATION: Final = -1
 
 
 def commit(draft: GroupDraft, offsets: Offsets, event: OffsetCommit) -> None:

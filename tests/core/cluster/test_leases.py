@@ -69,29 +69,14 @@ def test_late_check_revives_no_lease_and_grants_at_most_one_session() -> None:
     assert leases.expired(9_000) == [1]
     leases.renew(2, 99_000)
     assert leases.expired(100_000) == [1]
-    assert leases.next_deadline_ms() == 102_000
     assert watch(leases, 102_000, 108_000) == [1]
     assert leases.expired(109_000) == [1, 2]
-
-
-def test_next_check_is_due_at_the_next_expiry_or_after_the_check_interval() -> None:
-    leases = LeaseTable(SESSION_MS, CHECK_MS)
-    assert leases.next_deadline_ms() is None
-    leases.renew(1, 500)
-    assert leases.next_deadline_ms() == 2_500
-    assert watch(leases, 2_500, 8_500) == []
-    assert leases.next_deadline_ms() == 9_500
-    assert leases.expired(9_500) == [1]
-    assert leases.next_deadline_ms() is None
-    leases.drop(2)
-    assert leases.next_deadline_ms() is None
 
 
 def test_stopped_or_backward_clock_expires_nothing() -> None:
     leases = table(1)
     leases.expired(1_000)
     assert (leases.expired(1_000), leases.expired(900)) == ([], [])
-    assert leases.next_deadline_ms() == 3_000
 
 
 @pytest.mark.parametrize(

@@ -158,8 +158,6 @@ def test_options_are_set_and_reset() -> None:
     image.apply(decide_change_config(image, "a", {"retention.ms": "5", "retention.bytes": "7"}))
     image.apply(decide_change_config(image, "a", {"retention.ms": None}))
     assert image.topic("a").config == {"retention.bytes": "7"}
-    image.apply(decide_change_config(image, "a", {"flush.ms": "1"}, replace=True))
-    assert image.topic("a").config == {"flush.ms": "1"}
 
 
 def test_unknown_and_internal_topics_cannot_be_deleted() -> None:
