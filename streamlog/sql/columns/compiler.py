@@ -71,7 +71,7 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.lexer import error_at
-from streamlog.sql.parsing.tree_transforms import columns_in
+from streamlog.sql.parsing.tree_transforms import columns_in, operands_of
 from streamlog.sql.semantics import note_outdated
 from streamlog.sql.typedefs import Parameters, SqlValue
 
@@ -344,13 +344,8 @@ class Compiler:
 
     def _connected(self, node: syntax.Binary, sign: str) -> CompiledExpression:
         """Compile a chain of ANDs or ORs into a flat expression, because generated SQL has long chains."""
-        parts: list[syntax.Expression] = []
-        left: syntax.Expression = node
-        while isinstance(left, syntax.Binary) and left.operator == sign:
-            parts.append(left.right)
-            left = left.left
         made = []
-        for part in [left, *reversed(parts)]:
+        for part in operands_of(node):
             made.append(self.compile(part))
             self._check(part, made[-1], "BOOLEAN")
         names = [self.temporary() for _ in made]

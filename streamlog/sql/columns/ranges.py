@@ -23,7 +23,7 @@ from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import TIMESTAMP
-from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.parsing.tree_transforms import operands_of, parts_of
 from streamlog.sql.typedefs import SqlValue
 
 END: Final = 1 << 63
@@ -80,7 +80,7 @@ def intersection(left: Ranges, right: Ranges) -> Ranges:
 def ranges_of(condition: syntax.Expression, rows: ExpressionEvaluator) -> dict[str, Ranges]:
     """Return the ranges of each column that a validated condition restricts."""
     if isinstance(condition, syntax.Binary) and condition.operator in ("AND", "OR"):
-        terms = [ranges_of(term, rows) for term in _terms(condition)]
+        terms = [ranges_of(term, rows) for term in operands_of(condition)]
         if condition.operator == "AND":
             return reduce(_both, terms)
         names = [name for name in terms[0] if all(name in term for term in terms)]
@@ -96,16 +96,6 @@ def ranges_of(condition: syntax.Expression, rows: ExpressionEvaluator) -> dict[s
     if isinstance(condition, (syntax.In, InSet)) and not condition.is_not:
         return _listed(condition, rows)
     return {}
-
-
-def _terms(chain: syntax.Binary) -> list[syntax.Expression]:
-    """Flatten a chain of one operator without recursion, because generated SQL has long chains."""
-    terms = []
-    left: syntax.Expression = chain
-    while isinstance(left, syntax.Binary) and left.operator == chain.operator:
-        terms.append(left.right)
-        left = left.left
-    return [left, *terms]
 
 
 def _both(left: dict[str, Ranges], right: dict[str, Ranges]) -> dict[str, Ranges]:

@@ -183,10 +183,7 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], coun
         rows_of.setdefault(groups[row], []).append(row)
     found: list[Any] = [None] * count
     for rows in rows_of.values():
-        peers = [0] * len(rows)
-        for place in range(1, len(rows)) if order else ():
-            is_equal = sort_keys[rows[place]] == sort_keys[rows[place - 1]]
-            peers[place] = peers[place - 1] if is_equal else place
+        peers = peers_of([sort_keys[row] for row in rows]) if order else [0] * len(rows)
         part = WindowPartition([[column[row] for row in rows] for column in arguments], peers)
         if node.span is not None:
             part.order = [order[0][row] for row in rows]
@@ -194,6 +191,14 @@ def over(node: syntax.Over, compute: Callable[[syntax.Expression], Column], coun
         for row, result in zip(rows, results, strict=True):
             found[row] = result
     return found
+
+
+def peers_of(keys: list[Any]) -> list[int]:
+    """Return, for each of some sorted keys, the index of the first equal one."""
+    peers = [0] * len(keys)
+    for index in range(1, len(keys)):
+        peers[index] = peers[index - 1] if keys[index] == keys[index - 1] else index
+    return peers
 
 
 def frames_of(node: syntax.Over, part: WindowPartition) -> list[tuple[int, int]]:

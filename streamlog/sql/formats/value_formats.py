@@ -243,7 +243,7 @@ def _fields_in_python(
             rows.append(None)
     for index, fields in zip(failed, _objects(values, failed, is_exact, report), strict=True):
         rows[index] = row(*map(fields.get, names))
-    return [_reader_of(f"f{number}")(rows) for number in range(len(names))]
+    return [field_reader(f"f{number}")(rows) for number in range(len(names))]
 
 
 def _objects(
@@ -297,7 +297,7 @@ def _decoder(names: tuple[str, ...], is_exact: bool) -> tuple[Any, Callable[[Any
 
 
 @lru_cache(1024)
-def _reader_of(field: str) -> Callable[[list[Any]], list[Any]]:
+def field_reader(field: str) -> Callable[[list[Any]], list[Any]]:
     """Return a function that extracts the given attribute from each row."""
     loop: Callable[[list[Any]], list[Any]] = eval(f"lambda rows: [row.{field} for row in rows]")
     return loop

@@ -112,6 +112,16 @@ def conditions_of(condition: Expression) -> list[Expression]:
     return [condition]
 
 
+def operands_of(chain: Binary) -> list[Expression]:
+    """Return the operands of a chain such as `a OR b OR c`, which can be too long for recursion."""
+    operands = []
+    left: Expression = chain
+    while isinstance(left, Binary) and left.operator == chain.operator:
+        operands.append(left.right)
+        left = left.left
+    return [left, *reversed(operands)]
+
+
 def conjunction(conditions: Sequence[Expression]) -> Expression | None:
     """Combine conditions with AND, or return None if there are none."""
     if not conditions:

@@ -98,9 +98,6 @@ class MaterializedTable:
     def shown(self) -> Sequence[str]:
         return self._topic.shown
 
-    def look_at_all(self) -> bool:
-        return False
-
     def narrowed(self, where: syntax.Expression | None, parameters: Parameters) -> MaterializedTable:
         """Return a copy that reads only the keys and windows that can match the WHERE clause."""
         found = (

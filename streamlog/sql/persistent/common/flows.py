@@ -121,7 +121,6 @@ class ExpiryTime(NamedTuple):
 class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
     """A join of two flows whose column names differ."""
 
-    node: syntax.Join
     kind: str
     """INNER, LEFT, RIGHT or FULL."""
     left_keys: tuple[syntax.Expression, ...]
@@ -145,7 +144,6 @@ class JoinSpec(msgspec.Struct, frozen=True, kw_only=True):
 class GroupSpec(msgspec.Struct, frozen=True, kw_only=True):
     """An aggregation. Its result has the columns `group N`, `aggregate N`, `windowstart` and `windowend`."""
 
-    node: syntax.Node
     keys: tuple[syntax.Expression, ...]
     """The grouping expressions. Without any, all rows of a window form one group."""
     calls: tuple[AggregateCall, ...]

@@ -24,6 +24,7 @@ from streamlog.sql.columns.compiler import Compiler
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import Scope, ScopeColumn
 from streamlog.sql.formats.column_decoders import can_be_field, conformed, identifying
+from streamlog.sql.formats.value_formats import field_reader
 from streamlog.sql.functions.identity import storable, unified
 from streamlog.sql.functions.types import TEMPORAL, SqlType, widened
 from streamlog.sql.lexer import error_at
@@ -156,7 +157,7 @@ class RowExpressions:
     def _part_of_key(self, expression: syntax.Expression) -> Compute:
         compute, of_key = self._storable(expression), self._expressions.check(expression).type
         # -0.0 equals 0.0, but would be a different key.
-        if of_key.name != "DOUBLE" and _has_double(of_key):
+        if of_key.name != "DOUBLE" and of_key.contains("DOUBLE"):
             if self.semantics.normalized_nested_zeros:
                 return lambda rows: _without_negative_zeros(compute(rows))
             note_outdated("-0.0 within a key differs from 0.0")
@@ -191,7 +192,7 @@ class RowExpressions:
             return lambda rows: list(self._expressions.compute(expression, {}, len(rows)))
         if self._schema.unsure.isdisjoint(names):
             return _past_none(self._loop(expression))
-        fields = {name: _reader(self._schema.fields[name]) for name in names}
+        fields = {name: field_reader(self._schema.fields[name]) for name in names}
 
         def inspected(rows: list[Any]) -> list[Any]:
             block: Block = {name: read(rows) for name, read in fields.items()}
@@ -221,12 +222,6 @@ class RowExpressions:
     def _error(self, expression: syntax.Expression, error: Exception) -> SqlError:
         message = f"cannot evaluate this expression: {error}"
         return error_at(self._text, expression.at, expression.width, message)
-
-
-def _has_double(type: SqlType | None) -> bool:
-    return type is not None and (
-        type.name == "DOUBLE" or _has_double(type.element) or any(_has_double(own) for _, own in type.fields)
-    )
 
 
 def _without_negative_zeros(value: Any) -> Any:
@@ -260,11 +255,6 @@ def _fitted(column: list[SqlValue], to: SqlType) -> list[SqlValue]:
     if to.name not in _PYTHON or to.name == "BYTES":  # Bytes are base64 by now, and must not be cast again.
         return list(map(with_finite_numbers, same))
     return [value if key is None else key for value, key in zip(same, identifying(same, to), strict=True)]
-
-
-def _reader(field: str) -> Compute:
-    read: Compute = eval(f"lambda rows: [r.{field} for r in rows]")
-    return read
 
 
 def _past_none(compute: Compute) -> Compute:

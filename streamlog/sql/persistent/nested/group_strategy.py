@@ -52,7 +52,7 @@ def grouped(step: StepContext, relation: Group, flow: RowFlow, names: Collection
         assert known is not None
         flow = retimed(step, flow, until.expression, known, known[1])
         window, until = syntax.Window("TUMBLING", 1, grace_ms=flow.grace_ms), None
-    spec = GroupSpec(node=relation.node, keys=(), calls=(), columns={}, window=window, until=until)
+    spec = GroupSpec(keys=(), calls=(), columns={}, window=window, until=until)
     result = _aggregated(step, relation, flow, spec, {}, names)
     keys = {name: key.name for name, key in relation.keys.items() if isinstance(key, syntax.Name)}
     times = {name: flow.times[key] for name, key in keys.items() if key in flow.bounds}
@@ -74,7 +74,7 @@ def grouped_by_window(
         if offset_ms := bound_offset_ms(bound, window):
             value = syntax.Binary("+", value, syntax.Literal(offset_ms))
         values[name] = syntax.Call("FROM_UNIXTIME", (value,)) if bound in BOUNDS else value
-    spec = GroupSpec(node=relation.node, keys=(), calls=(), columns={}, window=window)
+    spec = GroupSpec(keys=(), calls=(), columns={}, window=window)
     result = _aggregated(step, relation, flow, spec, values, names)
     times = {}
     for name, bound in bounds.items() if window.kind != "SESSION" else ():

@@ -63,7 +63,6 @@ def joined(
     times = JoinTimes(relation.conditions, (left, right), scope)
     grace_ms = max(left.grace_ms, right.grace_ms) if clause.grace_ms is None else clause.grace_ms
     spec = JoinSpec(
-        node=clause,
         kind=kind,
         left_keys=tuple(left_key for _, left_key, _ in equalities),
         right_keys=tuple(right_key for _, _, right_key in equalities),

@@ -124,7 +124,7 @@ class SqlOverFunctions:
         columns: list[list[Any]] = [[] for _ in self.all]
         for part, end in zip(parts, accumulate(len(part.rows) for part in parts), strict=True):
             own = slice(end - len(part.rows), end)
-            peers = list(range(len(part.rows))) if keys is None else _peers(keys[own])
+            peers = list(range(len(part.rows))) if keys is None else window_functions.peers_of(keys[own])
             views = [
                 window_functions.WindowPartition([column[own] for column in some], peers, positions[own])
                 for some in arguments
@@ -145,11 +145,3 @@ class SqlOverFunctions:
         return self._build(
             wanted, *(column if type is None else conformed(column, widened(type)) for column, type in pairs)
         )
-
-
-def _peers(keys: list[Any]) -> list[int]:
-    """Return, for each of some sorted keys, the index of the first equal one."""
-    peers = [0] * len(keys)
-    for index in range(1, len(keys)):
-        peers[index] = peers[index - 1] if keys[index] == keys[index - 1] else index
-    return peers

@@ -45,8 +45,6 @@ def rank(step: StepContext, flow: RowFlow, spec: RankSpec) -> RowFlow:
     """Add the steps that keep the first rows of each partition, and return them."""
     call, program = spec.call, flow.of.program
     ranking = _ranking(step, flow, spec)
-    if spec.limit < 1:
-        raise step.error(call, f"{call.name} is at least 1, so this condition excludes all rows")
     schema, number = _numbering(flow.schema, spec, ranking)
     is_single = spec.limit == 1 and call.name == ROW_NUMBER
     rows = partitioned(step, flow, call.partition_by, as_list=not is_single)

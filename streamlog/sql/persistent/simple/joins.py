@@ -50,10 +50,6 @@ class JoinedSources:
     def shown(self) -> Sequence[str]:
         return [f"{number}.{name}" for number, side in enumerate(self.sides) for name in side.source.shown]
 
-    def look_at_all(self) -> bool:
-        """Return False: the columns of joined topics are declared, or inferred from their first records."""
-        return False
-
     def blocks(self, names: Sequence[str], follows: bool = False) -> Iterator[tuple[int, Block]]:
         join, message = self._joins[0], "this JOIN requires a persistent query: CREATE STREAM ... AS SELECT"
         raise error_at(self._text, join.at, join.width, message)
