@@ -38,8 +38,7 @@ class Distinct(KeyedStep):
     def __call__(self, rows: RowBatch | None) -> RowBatch | None:
         self.index_restored()
         firsts = self._firsts(rows) if rows else None
-        expired = self.deadlines.pop(self.store.catch_up())
-        self.put(expired, [None] * len(expired))
+        self.expire(self.deadlines.pop(self.store.catch_up()))
         return firsts
 
     def _firsts(self, rows: RowBatch) -> RowBatch | None:

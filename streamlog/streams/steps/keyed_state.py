@@ -90,6 +90,10 @@ class KeyedStep:
             timestamp = max(0, self.store.next_now_ms) if timestamp is None else timestamp
             self.store.put(None, keys, values, timestamp, values)
 
+    def expire(self, items: list[bytes]) -> None:
+        """Remove the state of the items whose deadlines have passed."""
+        self.put(items, [None] * len(items))
+
     def stream_times(self, timestamps: Sequence[int]) -> list[int]:
         """Return the stream time at each of the next rows, and advance it past them."""
         store = self.store
@@ -121,10 +125,6 @@ class UpdatingStep(KeyedStep):
     def apply(self, *inputs: Any) -> Updates:
         """Apply the rows of each input, or None, and return the changes of the result."""
         raise NotImplementedError
-
-    def expire(self, items: list[bytes]) -> None:
-        """Remove the state of the items whose deadlines have passed."""
-        self.put(items, [None] * len(items))
 
     def __call__(self, *inputs: RowBatch | None) -> RowBatch | None:
         self.index_restored()

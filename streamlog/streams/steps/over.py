@@ -77,8 +77,7 @@ class StreamOver(KeyedStep):
     def __call__(self, rows: RowBatch | None) -> RowBatch | None:
         self.index_restored()
         results = self._apply(rows.at(self._functions.order.indexes(rows.shown))) if rows else None
-        expired = self.deadlines.pop(self.store.catch_up())
-        self.put(expired, [None] * len(expired))
+        self.expire(self.deadlines.pop(self.store.catch_up()))
         return results
 
     def _apply(self, rows: RowBatch) -> RowBatch:
