@@ -121,8 +121,8 @@ class Measurements(msgspec.Struct, kw_only=True):
             stores=tuple(
                 StoreReport(
                     name,
-                    _total(part.entries for part in parts.values()),
-                    _total(part.estimated_bytes for part in parts.values()),
+                    total_of(part.entries for part in parts.values()),
+                    total_of(part.estimated_bytes for part in parts.values()),
                 )
                 for name, parts in self.stores.items()
             ),
@@ -140,8 +140,8 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
         name=last.name,
         started_us=started_us,
         elapsed_us=last.started_us + last.elapsed_us - started_us,
-        late=_total(part.late for part in parts),
-        dropped=_total(part.dropped for part in parts),
+        late=total_of(part.late for part in parts),
+        dropped=total_of(part.dropped for part in parts),
     )
     # The program's file may have been edited before a worker was restarted.
     names = [step.name for step in last.steps]
@@ -149,7 +149,7 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
     for same in zip(*comparable, strict=True):
         records_in, records_out = (
             sum(step.records_in for step in same),
-            _total(step.records_out for step in same),
+            total_of(step.records_out for step in same),
         )
         whole.steps.append(
             StepReport(same[0].name, records_in, records_out, sum(step.seconds for step in same))
@@ -170,7 +170,7 @@ def combine(parts: Sequence[Measurements]) -> Measurements:
     return whole
 
 
-def _total(counts: Iterable[int | None]) -> int | None:
+def total_of(counts: Iterable[int | None]) -> int | None:
     """Return the sum, or None if any count is unknown."""
     total = 0
     for count in counts:

@@ -31,6 +31,7 @@ from streamlog.backends.local.admin import brokers_of
 from streamlog.broker.partitions.reading import LogReader
 from streamlog.broker.requests import api
 from streamlog.broker.turns.pending import Pending
+from streamlog.client.consuming.offsets import checked_count
 from streamlog.config.durations import Duration, in_unit_of
 from streamlog.core.share.share_events import ShareFetch
 from streamlog.errors import (
@@ -189,7 +190,7 @@ class Faults:
         Raises:
             ConfigError: `api`, `error` or `times` is invalid.
         """
-        fault = self._rule("fail", api, topic, _count("times", times))
+        fault = self._rule("fail", api, topic, checked_count("times", times))
         fault.error = _error(error, fault.api)
         return self._add(fault)
 
@@ -211,7 +212,9 @@ class Faults:
         Raises:
             ConfigError: `api` or `times` is invalid.
         """
-        return self._add(self._rule("lose answer" if after else "drop", api, topic, _count("times", times)))
+        return self._add(
+            self._rule("lose answer" if after else "drop", api, topic, checked_count("times", times))
+        )
 
     def delay(self, api: str, ms: Duration, topic: str | None = None) -> Fault:
         """Delay all matching requests until `clear` is called.
@@ -229,7 +232,7 @@ class Faults:
         Raises:
             ConfigError: `api` or `ms` is invalid.
         """
-        return self._add(self._rule("delay", api, topic, ms=_count("ms", in_unit_of("ms", ms))))
+        return self._add(self._rule("delay", api, topic, ms=checked_count("ms", in_unit_of("ms", ms))))
 
     def drop_connections(self) -> int:
         """Close all connections of Kafka clients.
@@ -513,17 +516,6 @@ def api_and_topics(request: object) -> tuple[str, frozenset[str]]:
 def connection_lost(fault: Fault) -> NetworkError:
     """Return the error that an in-process client gets in place of a broken connection."""
     return NetworkError(f"{fault.api}: connection lost (injected fault)")
-
-
-def _count(name: str, value: object) -> int:
-    if isinstance(value, bool) or not isinstance(value, int) or value < 1:
-        raise ConfigError(
-            f"invalid {name}={value!r}: expected an integer >= 1",
-            option=name,
-            value=value,
-            allowed="an int >= 1",
-        )
-    return value
 
 
 def _error(error: object, api: str) -> StreamlogError:

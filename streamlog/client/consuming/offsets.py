@@ -64,7 +64,7 @@ def checked_partitions(partitions: Partitions | Iterable[Any]) -> list[TopicPart
 
 
 def checked_count(argument: str, count: object) -> int:
-    """Validate a maximum record count. Raises ConfigError, naming the argument."""
+    """Validate a positive count. Raises ConfigError, naming the argument."""
     if isinstance(count, bool) or not isinstance(count, int) or count < 1:
         raise ConfigError(
             f"invalid {argument}={count!r}: expected an integer >= 1",

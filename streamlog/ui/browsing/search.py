@@ -57,7 +57,6 @@ class Found(msgspec.Struct, frozen=True):
     scanned: int = 0
     rest: Ranges = {}
     """The ranges in which the next page continues."""
-    unscanned: Ranges = {}
     warnings: list[str] = []
 
 
@@ -103,7 +102,7 @@ class Listing(Job):
     ) -> None:
         super().__init__(runtime)
         self.cluster, self.topic, self.filter, self.ranges = cluster, topic, filter, ranges
-        self.found = Found(rest=ranges, unscanned=ranges)
+        self.found = Found(rest=ranges)
 
     def entries(self, scanner: Scanner, positions: list[Position]) -> list[RecordPreview]:
         """Return the entries at the positions, reading only those that are not in the current results."""
@@ -188,7 +187,7 @@ class Search(Listing):
                 scanned = length(self.ranges) - length(unscanned)
                 rest = unscanned if matches == len(top) else self._after(top)
                 entries = self.entries(scanner, top)
-                self.found = Found(entries, matches, scanned, rest, unscanned, list(scanner.warnings))
+                self.found = Found(entries, matches, scanned, rest, list(scanner.warnings))
             entries = self.with_line_columns(scanner, self.found.entries)
             self.found = msgspec.structs.replace(self.found, entries=entries)
 

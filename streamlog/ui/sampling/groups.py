@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import TopicPartition
+from streamlog.client.recording import total_of
 from streamlog.core.group.lag import partition_lag, partitions_read
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
-from streamlog.ui.sampling.partitions import total
 from streamlog.ui.sampling.probe import Budget, Probe
 
 if TYPE_CHECKING:
@@ -195,7 +195,7 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
                 so_far = values.get(lag_key, 0)
                 values[lag_key] = None if so_far is None or partition.lag is None else so_far + partition.lag
             values["lag", group.name] = (
-                total(partition.lag for partition in group.partitions) if group.partitions else None
+                total_of(partition.lag for partition in group.partitions) if group.partitions else None
             )
             values["age", group.name] = _oldest(group.partitions)
         self._totals = totals
@@ -203,7 +203,7 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
 
     def _assessed(self, group: GroupSample) -> GroupSample:
         def progress(partitions: list[PartitionLag], *key: str) -> Progress:
-            lag = total(partition.lag for partition in partitions) if partitions else None
+            lag = total_of(partition.lag for partition in partitions) if partitions else None
             rate = self.history.rate(("out", *key), COMMIT_SPAN_MS)
             slope = self.history.slope(("lag", *key), TREND_SPAN_MS) if lag else None
             return assess(lag, _oldest(partitions), rate, slope, bool(group.members))

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog.client.cluster.staleness import topic_ids
+from streamlog.client.recording import total_of
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.sampling.probe import Budget, Probe
@@ -69,16 +70,6 @@ class ClusterSample(msgspec.Struct, frozen=True):
     """This process's relation to the cluster, for display."""
 
 
-def total(values: Iterable[int | None]) -> int | None:
-    """Return the sum, or None if any value is unknown."""
-    result = 0
-    for value in values:
-        if value is None:
-            return None
-        result += value
-    return result
-
-
 def topic_sample(name: str, topic_id: str, partitions: tuple[PartitionState, ...]) -> TopicSample:
     records: int | None = 0
     under_replicated = offline = 0
@@ -91,7 +82,7 @@ def topic_sample(name: str, topic_id: str, partitions: tuple[PartitionState, ...
             offline += 1
         elif len(partition.isr) < len(partition.replicas):
             under_replicated += 1
-    size_bytes = total([partition.size_bytes for partition in partitions])
+    size_bytes = total_of([partition.size_bytes for partition in partitions])
     return TopicSample(name, topic_id, partitions, records, size_bytes, under_replicated, offline)
 
 
@@ -148,7 +139,7 @@ class PartitionsProbe(Probe[ClusterSample]):
             sum([len(topic.partitions) for topic in topics.values()]),
             under_replicated,
             sum([topic.offline for topic in topics.values()]),
-            total(self._below_min_isr(topic, now_ms) for topic in degraded),
+            total_of(self._below_min_isr(topic, now_ms) for topic in degraded),
             role,
         )
 
