@@ -34,7 +34,7 @@ from streamlog.storage.directory import absolute
 from streamlog.storage.ownership import Owner
 
 if TYPE_CHECKING:
-    from streamlog.cluster.readonly.verification import DirectoryReport, Progress
+    from streamlog.cluster.readonly.verification import DirectoryReport, ProgressCallback
     from streamlog.core.transaction.transaction import TransactionState
     from streamlog.storage.verification import Dumped
 
@@ -109,7 +109,9 @@ class ReaderCluster(Cluster):
             self._reader.refuse_write("committing offsets")
         return super().consumer(config=config, **options)
 
-    def verify(self, progress: Progress | None = None, *, check_files: bool = True) -> DirectoryReport:
+    def verify(
+        self, progress: ProgressCallback | None = None, *, check_files: bool = True
+    ) -> DirectoryReport:
         """Check every batch, index and checkpoint for corruption.
 
         Args:

@@ -71,7 +71,7 @@ class ProgressReport(msgspec.Struct, frozen=True):
     total_bytes: int
 
 
-Progress = Callable[[ProgressReport], object]
+ProgressCallback = Callable[[ProgressReport], object]
 
 
 class Orphan(msgspec.Struct, frozen=True):
@@ -105,7 +105,7 @@ class DirectoryReport(msgspec.Struct):
 
 
 def verify_directory(
-    path: Path | str, progress: Progress | None = None, *, check_files: bool = True
+    path: Path | str, progress: ProgressCallback | None = None, *, check_files: bool = True
 ) -> DirectoryReport:
     """Run `verify_cluster` on a directory that is not open in this process.
 
@@ -135,7 +135,7 @@ def private_reader(path: Path | str) -> Iterator[ClusterReader]:
 
 
 def verify_cluster(
-    reader: ClusterReader, progress: Progress | None = None, *, check_files: bool = True
+    reader: ClusterReader, progress: ProgressCallback | None = None, *, check_files: bool = True
 ) -> DirectoryReport:
     """Verify the cluster that `reader` has open.
 
@@ -148,7 +148,7 @@ def verify_cluster(
 class _Verification:
     """The state of one verification run."""
 
-    def __init__(self, reader: ClusterReader, stores: Stores, progress: Progress | None) -> None:
+    def __init__(self, reader: ClusterReader, stores: Stores, progress: ProgressCallback | None) -> None:
         self._reader = reader
         self._stores = stores
         self._progress = progress

@@ -42,7 +42,7 @@ class PartitionLag(msgspec.Struct, frozen=True, gc=False):
     """The number of records after the committed offset that have been deleted."""
 
 
-class Progress(msgspec.Struct, frozen=True):
+class LagEstimate(msgspec.Struct, frozen=True):
     """A group's progress in one topic or in all of them."""
 
     lag: int | None = None
@@ -60,14 +60,14 @@ class GroupSample(msgspec.Struct, frozen=True):
     state: str | None = None
     members: list[GroupMember] = []
     partitions: list[PartitionLag] = []
-    topics: dict[str, Progress] = {}
-    progress: Progress = Progress()
+    topics: dict[str, LagEstimate] = {}
+    progress: LagEstimate = LagEstimate()
     error: str | None = None
 
 
 def assess(
     lag: int | None, age_ms: int | None, rate: float | None, slope: float | None, has_members: bool
-) -> Progress:
+) -> LagEstimate:
     """Classify a group's progress. `rate` is its consumption and `slope` the change of its lag, per second."""
     caught_up_in_ms = None
     is_recent = lag == 0 or (age_ms is not None and age_ms < COMMIT_SPAN_MS)
@@ -86,7 +86,7 @@ def assess(
         trend, caught_up_in_ms = "Catching up", round(lag / -slope * 1000)
     else:
         trend = "Falling behind"
-    return Progress(lag, age_ms, rate, trend, caught_up_in_ms)
+    return LagEstimate(lag, age_ms, rate, trend, caught_up_in_ms)
 
 
 def _oldest(partitions: Iterable[PartitionLag]) -> int | None:
@@ -202,7 +202,7 @@ class GroupsProbe(Probe[dict[str, GroupSample]]):
         self.history.add(now_ms, values | totals)
 
     def _assessed(self, group: GroupSample) -> GroupSample:
-        def progress(partitions: list[PartitionLag], *key: str) -> Progress:
+        def progress(partitions: list[PartitionLag], *key: str) -> LagEstimate:
             lag = total_of(partition.lag for partition in partitions) if partitions else None
             rate = self.history.rate(("out", *key), COMMIT_SPAN_MS)
             slope = self.history.slope(("lag", *key), TREND_SPAN_MS) if lag else None

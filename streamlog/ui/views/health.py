@@ -12,7 +12,7 @@ import msgspec
 from streamlog.connectors import without_passwords
 from streamlog.ui.charts import Mark
 from streamlog.ui.formatting import count_of, duration, listed, number, visible
-from streamlog.ui.sampling.groups import GroupSample, Progress
+from streamlog.ui.sampling.groups import GroupSample, LagEstimate
 from streamlog.ui.sampling.partitions import ClusterSample
 from streamlog.ui.sampling.sampler import Sampler
 
@@ -70,7 +70,7 @@ def reader(sampler: Sampler, group: GroupSample, topic: str | None = None) -> Re
     """Describe a group's progress in all its topics, or in one."""
     components = sampler.components.result
     node = components.readers.get(group.name)
-    progress = group.progress if topic is None else group.topics.get(topic, Progress())
+    progress = group.progress if topic is None else group.topics.get(topic, LagEstimate())
     name, kind = (group.name, "group") if node is None else (node.name, KINDS.get(node.kind, node.kind))
     state, error = progress.trend, group.error
     if kind == "sink" and (connector := components.connector(name)) is not None:
