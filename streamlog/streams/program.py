@@ -85,6 +85,8 @@ class Program:
             {} if options.dead_letters is None else {options.dead_letters: None}
         )
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
+        self.table_topics: set[str] = set()
+        """The inputs that SQL has declared as tables."""
         self.table_inputs: set[str] = set()
         self.table_stores: dict[str, str] = {}
         self.id_headers: dict[str, set[str]] = {}

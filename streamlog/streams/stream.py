@@ -7,6 +7,7 @@ and `process` can change the key, so only they make it necessary to repartition.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain, compress, repeat
 from operator import not_
 from typing import TYPE_CHECKING, Any, Generic, Literal, NoReturn, TypeAlias, TypeVar, overload
@@ -16,8 +17,10 @@ from streamlog.errors import ConfigError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.arguments import Buffering, described
 from streamlog.streams.rows.batch import RowBatch, merged
+from streamlog.streams.rows.copies import copied_column, is_equal
 from streamlog.streams.rows.expressions import ColumnFunction, Selector, col, of_key_and_value
 from streamlog.streams.rows.formats import Format, uses_registry, written_keys
+from streamlog.streams.rows.inspection import may_change_arguments
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.streams.rows.topology import ALL, EACH, VALUES, Node, Operate, looks_at
 from streamlog.streams.steps.concurrent_calls import ConcurrentCalls, check_concurrency
@@ -186,7 +189,7 @@ class Stream(SuggestsNames, Generic[K, V]):
             with_key: Whether the function is called as `function(key, value)`.
 
         Returns:
-            A stream of the unchanged records.
+            A stream of the same records, with any changes that the function has made in place.
         """
         return self._column_step("peek", function, lambda rows, results: rows, None, concurrency, with_key)
 
@@ -250,11 +253,11 @@ class Stream(SuggestsNames, Generic[K, V]):
         def open(task: Task) -> Operate:
             def operate(rows: RowBatch) -> RowBatch:
                 # Copies that are not passed on are made for each call, which is faster than all in advance.
-                on_copies = (not keeps and node in task.ownership.copying) or (
-                    node in task.ownership.preserving and rows.encoded is not None
-                )
+                on_copies = not keeps and node in task.ownership.copying
                 if not on_copies:
                     rows = task.owned(node, rows)
+                values = rows.shown
+                originals = copied_column(values) if may_change and rows.encoded is not None else values
                 if with_key:
                     keys = self.key_format.decodable(rows)
                     rows = rows.with_values(list(zip(keys, rows.shown, strict=True)), rows.encoded)
@@ -264,11 +267,14 @@ class Stream(SuggestsNames, Generic[K, V]):
                     results, rows = overlapping.computed(task, rows, node, on_copies)
                 if with_key:
                     rows = rows.with_values([value for _, value in rows.shown], rows.encoded)
+                if originals is not values:
+                    rows = _with_changes(rows, values, originals, self.value_format)
                 return change(rows, results)
 
             return operate
 
         keeps = kind in ("filter", "peek", "rekey")
+        may_change = keeps and column.modifies and may_change_arguments(given)
         format = None if value is None else self.program.format(value, "value")
         node = self.program.add(
             Node(
@@ -697,6 +703,22 @@ class Stream(SuggestsNames, Generic[K, V]):
 
 def _nth(number: int) -> Callable[[Task], Operate]:
     return lambda task: lambda branches: branches[number]
+
+
+def _with_changes(rows: RowBatch, values: list[Any], originals: list[Any], format: Format | None) -> RowBatch:
+    """Replace the bytes of the rows that a function has changed in place.
+
+    `values` are the values that it was called with, and `originals` their earlier copies.
+    """
+    if is_equal(values, originals):
+        return rows
+    changed = {id(value) for value, old in zip(values, originals, strict=True) if not is_equal(value, old)}
+    if format is not None and not uses_registry(format):
+        with suppress(Exception):  # a step that writes such a value reports its record
+            pairs = zip(rows.shown, rows.encoded or (), strict=True)
+            encoded = [format.encode_one(value) if id(value) in changed else data for value, data in pairs]
+            return rows.with_values(rows.shown, encoded)
+    return rows.with_values(rows.shown)
 
 
 def _flattened(rows: RowBatch, results: list[Any]) -> RowBatch:

@@ -14,6 +14,7 @@ from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.formats import Bytes, Format, written_keys
 from streamlog.streams.rows.sort_order import SortColumn, SortOrder
+from streamlog.streams.rows.text_order import check_text_order
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node
 from streamlog.streams.rows.typedefs import (
     AggregateState,
@@ -58,7 +59,13 @@ class TopArguments:
 
     def ranking(self, compute: ComputeColumn) -> Ranking:
         """Return the ranking of rows, given the function that computes what they are compared by."""
-        return Ranking(SortOrder(SortColumn(compute, is_descending=not self.smallest)), self.n)
+
+        def checked(rows: list[Any]) -> list[Any]:
+            compared = compute(rows)
+            check_text_order(self, compared)
+            return compared
+
+        return Ranking(SortOrder(SortColumn(checked, is_descending=not self.smallest)), self.n)
 
 
 class WindowTop(Aggregate):

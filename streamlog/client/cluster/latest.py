@@ -11,8 +11,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import compress, repeat
 from typing import Any
 
+from streamlog import pitfalls
 from streamlog.client.producing.partitioner import Crc32Partitioner, Murmur2Partitioner
 from streamlog.columns import Columns
+from streamlog.errors.wording import plural
 
 Entry = tuple[Any, ...]
 """A record's offset, timestamp and key, followed by the fields that the caller keeps."""
@@ -75,6 +77,13 @@ class LatestRecords:
             Murmur2Partitioner.hash(key) % self._partitions == partition,
             partition,
         )
+
+
+def warn_of_missing_keys(topic: str, count: int) -> None:
+    """Warn that a table has ignored this many records of its topic, if there are any."""
+    if count:
+        message = f"it is read as a table, which ignored {plural(count, 'record')} without a key"
+        pitfalls.warn("table-records-without-keys", f"topic {topic!r}", message, count=count)
 
 
 def at_offsets(part: Columns, offsets: set[int]) -> Columns:

@@ -67,6 +67,48 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Keep the latest record of each key with `alter_config(cleanup_policy="compact")`.',
     ),
     Pitfall(
+        "table-records-without-keys",
+        "A table ignores the records of its topic that have no key.",
+        "Write them with keys, or read the topic as a stream and key it with `rekey(col.id).to_table()`, or in "
+        "SQL with `GROUP BY id` and `LATEST_BY_OFFSET`.",
+    ),
+    Pitfall(
+        "records-without-keys",
+        "A join or an aggregation by key drops the records of a topic, because they have no keys.",
+        "Choose a key first, as in `rekey(col.id)`.",
+    ),
+    Pitfall(
+        "rows-newer-than-events",
+        "Many records find no row in a table, because the rows for their keys have later timestamps.",
+        "Write the rows first, or with the timestamps from which they apply. To match the latest rows, join a "
+        "`global_table`, or in SQL create a table that joins `(SELECT * FROM name)`.",
+    ),
+    Pitfall(
+        "event-time-in-seconds",
+        "Event times fall in the first weeks of 1970, because they are in seconds instead of milliseconds.",
+        "Multiply them by 1000, as in `timestamp=col.time * 1000`, or in SQL in a stream of their own.",
+    ),
+    Pitfall(
+        "results-wait-for-grace",
+        "Final results or unmatched records appear only after a grace period that is longer than the input so far.",
+        "Set a shorter one with `grace=`, or in SQL, whose default is one day, with `GRACE PERIOD`.",
+    ),
+    Pitfall(
+        "key-in-several-partitions",
+        "A store of `process` has a separate value for one key in each of several partitions.",
+        "Call `rekey(...)` before `process`, so that the records have the key under which they are stored.",
+    ),
+    Pitfall(
+        "csv-cells-as-text",
+        "A function computes with the numbers or booleans of a CSV file, which it gets as strings.",
+        'Convert them, as in `float(row["price"])` or `row["paid"] == "true"`, or use `col` expressions.',
+    ),
+    Pitfall(
+        "numbers-ordered-as-text",
+        'Numbers that are stored as strings, as JSON stores a `Decimal`, are ordered as text: "9.50" after "100.00".',
+        'Convert them, as in `lambda row: Decimal(row["price"])`, or in SQL `CAST(price AS DECIMAL(18, 2))`.',
+    ),
+    Pitfall(
         "input-older-than-retention",
         "An application reads records that are older than their topic's retention time, so some may be "
         "deleted before they are read.",
@@ -97,6 +139,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "upstream-query-stalled",
         "A query keeps its windows open for another query that writes its input and no longer advances.",
         "Run that query and those that it reads from, give it newer records, or TERMINATE it.",
+    ),
+    Pitfall(
+        "table-query-stalled",
+        "A join stops waiting for a query that computes its table and no longer advances, so it can miss rows.",
+        "Run or RESUME that query, and PAUSE the join until then.",
     ),
     Pitfall(
         "upstream-query-not-visible",

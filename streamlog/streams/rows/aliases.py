@@ -83,9 +83,9 @@ ALIASES: Final[Mapping[str, Mapping[str, str]]] = {
         **dict.fromkeys(("repartition", "through"), "app.stream(topic).repartition(partitions).to_table()"),
     },
     "State": {
-        **dict.fromkeys(("set", "update", "setdefault"), "put(key, value)"),
-        **dict.fromkeys(("pop", "remove"), "delete(key)"),
-        **dict.fromkeys(("keys", "values", "all"), "items()"),
+        "set": "put(key, value)",
+        "remove": "delete(key)",
+        "all": "items()",
     },
     "StoreView": {
         **dict.fromkeys(("all", "range"), "items(start, end)"),

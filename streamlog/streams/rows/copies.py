@@ -157,6 +157,19 @@ copied: Final[Copier] = _new_function(_copiers, _of_cyclic)
 """Return a deep copy of a value."""
 
 
+def is_equal(first: Value, other: Value) -> bool:
+    """Return whether a value is known to equal another one, such as its copy."""
+    try:
+        return (first == other) is True
+    except (
+        TypeError,
+        ValueError,
+        ArithmeticError,
+        RecursionError,
+    ):  # NumPy arrays, a signaling NaN or a cycle
+        return False
+
+
 def copied_column(values: list[Value]) -> list[Value]:
     """Return a copy of each value. If all are immutable, this is the same list."""
     if values and type(values[0]) in IMMUTABLE and types_in(values) <= IMMUTABLE:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime, timedelta
 from types import FunctionType
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from streamlog import pitfalls
 from streamlog.config.durations import format_duration
 from streamlog.errors import ConfigError, InvalidTimestampError
 from streamlog.streams.rows.async_calls import resolved
@@ -21,6 +22,8 @@ if TYPE_CHECKING:
 
 LAST_MS: Final = 253_402_300_799_999
 """The end of the year 9999. A later time is almost certainly in microseconds or nanoseconds."""
+_SECONDS: Final = range(1_000_000_000, 4_000_000_000)
+"""The years 2001 to 2096 in seconds, which as milliseconds are a few weeks of early 1970."""
 _ALLOWED: Final = "milliseconds since the epoch, an ISO 8601 string or a datetime"
 
 
@@ -62,6 +65,8 @@ class TimeRule:
                     times[index] = -1 if index in errors else self._checked(to_ms(resolved(time)), wall_ms)
                 except Exception as error:
                     times[index], errors[index] = -1, error
+        if self._column is not None:
+            check_unit(f"topic {columns.topic!r}", times)
         return EventTimes(times, {columns.offsets[index]: error for index, error in errors.items()})
 
     def _select(
@@ -99,6 +104,16 @@ class TimeRule:
                 f"future than max_ahead={format_duration(self._max_ahead_ms)} allows"
             )
         return time_ms
+
+
+def check_unit(subject: str, times: Sequence[int | None]) -> None:
+    """Warn if the first and the last of some event times look like seconds since the epoch."""
+    if times and (first := times[0] or 0) in _SECONDS and (times[-1] or first) in _SECONDS:
+        message = (
+            f"the event time {first} is read as milliseconds, which is {EPOCH + timedelta(milliseconds=first):%Y-%m-%d}, "
+            f"so windows are 1,000 times too long. In seconds, it is {EPOCH + timedelta(seconds=first):%Y-%m-%d}"
+        )
+        pitfalls.warn("event-time-in-seconds", subject, message, count=0)
 
 
 def _identity_of(function: Any) -> object:

@@ -13,7 +13,7 @@ Decimals are not rounded, unless the expression has a division or a power.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from copy import copy
 from decimal import localcontext
 from functools import partial
@@ -67,11 +67,22 @@ class Expression:
             f"{self._template}{{f{len(self._fields)}}}", (*self._fields, name), self._constants, text
         )
 
-    def __call__(self, *_: object, **__: object) -> Any:
+    def __call__(self, *arguments: Any, **named: Any) -> Any:
+        """Implement `get(name, default)`, which is not a method so that a field can still be called `get`."""
+        if self._text.endswith(".get") and arguments:
+            return self._optional(*arguments, **named)
         raise TypeError(
-            f"{self._text} is a field, not a method. Expressions support operators, is_in(values) and "
-            "is_null(). For anything else, use a function: lambda value: ..."
+            f"{self._text} is a field, not a method. Expressions support operators, is_in(values), is_null() "
+            "and get(name, default). For anything else, use a function: lambda value: ..."
         )
+
+    def _optional(self, name: str, default: object = None) -> Expression:
+        """Replace the field `get` at the end of this expression with one that may be missing or None."""
+        owner = self._template.removesuffix(f"{{f{len(self._fields) - 1}}}")
+        template = f"{{c{len(self._constants)}}}({owner}, "
+        start = Expression(template, self._fields[:-1], (*self._constants, _field_reader(name)), "")
+        call = start._joined(default, "{0}{1})", f"{self._text}({name!r}, {default!r})")
+        return call._with(call._template[1:-1], call._text)  # like a field, it does not compute
 
     def __iter__(self) -> Iterator[Any]:
         raise TypeError(f"{self._text} is an expression, not a sequence")
@@ -142,6 +153,27 @@ class Expression:
         return partial(_exactly, compiled) if is_exact else compiled
 
 
+def _field_reader(name: str) -> Callable[[Value, Value], Value]:
+    def read(owner: Value, default: Value) -> Value:
+        value = owner.get(name) if isinstance(owner, Mapping) else getattr(owner, name, None)
+        return default if value is None else value
+
+    return read
+
+
+def paired(first: Selector, second: Selector, what: str) -> Selector:
+    """Return a selector of the list of two selectors' results."""
+    if isinstance(first, Expression) and isinstance(second, Expression):
+        return first._joined(second, "[{0}, {1}]", f"{first}, {second}")
+    one, other = ColumnFunction(first, what), ColumnFunction(second, what)
+
+    def pair(value: Value) -> list[Value]:
+        return one.of([value]) + other.of([value])
+
+    pair.__name__ = f"{one}, {other}"
+    return pair
+
+
 def _exactly(compute: ComputeColumn, values: list[Value]) -> list[Value]:
     with localcontext(EXACT):
         return compute(values)
@@ -187,6 +219,7 @@ class ColumnFunction:
         "modifies",
         "sorted_by",
         "_copies",
+        "_is_condition",
         "_function",
         "_unchecked",
         "_expression",
@@ -217,7 +250,7 @@ class ColumnFunction:
         """Whether it may change the values that it is applied to."""
         self.sorted_by: ColumnFunction | None = None
         """For a top-N, what the values are sorted by later, when their headers are gone."""
-        self._copies = False
+        self._copies, self._is_condition = False, what in ("filter", "split")
         self.may_defer = False
         """Whether `fill` may append awaitables. One check per column is cheaper than one per call."""
         self._function: Function = self._one if self._expression is not None else given
@@ -259,8 +292,8 @@ class ColumnFunction:
 
     @property
     def needs_cell_types(self) -> bool:
-        """Whether it is an expression that computes with its fields, and does not take them for text."""
-        if self._expression is None or not self._expression._template.startswith("("):
+        """Whether it is an expression that computes with its fields or tests them, and does not take them for text."""
+        if self._expression is None or not (self._is_condition or self._expression._template.startswith("(")):
             return False
         constants = self._expression._constants
         items = chain.from_iterable(own if isinstance(own, frozenset) else [own] for own in constants)

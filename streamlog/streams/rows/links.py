@@ -47,11 +47,17 @@ class Links(NamedTuple):
         feeds: The input topics that other applications write.
         writers: The inputs of all applications upstream. Each one comes after those that it reads from.
         clocks: The output times that other applications follow, by name. They require a single sink.
+        tables: The feeds in which a stream looks rows up.
+        paused: The writers that lookups do not wait for.
+        is_looked_up: Whether another application looks rows up in the output, or in a table computed from it.
     """
 
     feeds: Mapping[str, Feed] = {}
     writers: Mapping[str, Inputs] = {}
     clocks: Mapping[str, OutputClock] = {}
+    tables: frozenset[str] = frozenset()
+    paused: frozenset[str] = frozenset()
+    is_looked_up: bool = False
 
 
 NO_LINKS: Final = Links()

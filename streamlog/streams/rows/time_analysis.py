@@ -80,7 +80,14 @@ class Timing:
         holding: The steps whose stream time decides when results that are held back appear.
     """
 
-    def __init__(self, nodes: Sequence[Node], plans: Sequence[Subtopology], links: Links = NO_LINKS) -> None:
+    def __init__(
+        self,
+        nodes: Sequence[Node],
+        plans: Sequence[Subtopology],
+        links: Links = NO_LINKS,
+        sorted_topics: Iterable[str] = (),
+    ) -> None:
+        """Analyze a plan. `sorted_topics` are repartition topics that an earlier plan has partly read by time."""
         self.plans, self.links = plans, links
         self.readers = {topic: plan for plan in plans for topic in plan.sources}
         self.moves = {topic: move for plan in plans for move, topic in plan.sends.items()}
@@ -92,6 +99,7 @@ class Timing:
             topic for topic, move in self.moves.items() if not move.is_commutative or EACH in move.wanted
         }
         self.awaited = {topic for topic in self.ordered if not self._is_on_cycle(topic)}
+        self.ordered |= self.moves.keys() & sorted_topics
         self.watermarked: set[str] = set()
         self.holding: set[Node] = set()
         self.followed: set[str] = set()
@@ -225,7 +233,9 @@ class Timing:
         return len(plan.sources) > 1 or not topics.isdisjoint(self.ordered | self.watermarked)
 
     def _has_time(self, plan: Subtopology) -> bool:
-        return any(node.kind in (PROCESS, EVERY) or self._waits_for_idle(node) for node in plan.nodes)
+        return any(
+            node.kind in (PROCESS, EVERY, "final") or self._waits_for_idle(node) for node in plan.nodes
+        )
 
     def _waits_for_idle(self, node: Node) -> bool:
         return node.idle_ms is not None or (node.has_stream_time and self.lineages[node].has_watermark)

@@ -145,6 +145,8 @@ class Node:
         """Whether it reads the values of its rows or, unless it is a source, passes them on."""
         self.delay_ms = delay_ms
         """The longest stream time for which it holds a result back."""
+        self.reach_ms = 0
+        """For a stream join, the part of `delay_ms` that is not a grace period."""
         self.holds_results = delay_ms > 0
         """Whether results wait for stream time. Even without a delay, they can wait for the watermark."""
         self.modifies = modifies
@@ -253,6 +255,7 @@ class Topology:
     def __init__(self) -> None:
         self.nodes: list[Node] = []
         self.stores: dict[str, tuple[StoreSpec, Node]] = {}
+        self._writes_each = False
         self.generated_names: set[str] = set()
         """The store names that were derived from the program, because it gave none."""
 
@@ -350,6 +353,11 @@ class Topology:
                 # In place, because store views that were obtained before the run refer to the same spec.
                 msgspec.structs.force_setattr(spec, "source_topic", topic)
 
+    def write_each_change(self, is_wanted: bool) -> None:
+        """Choose whether the sinks get every update of a table, because another application looks it up."""
+        self._writes_each = is_wanted
+        self._demand()
+
     def _demand(self) -> None:
         children = children_of(self.nodes)
         for node in reversed(self.nodes):
@@ -359,6 +367,8 @@ class Topology:
                     for child in children[node]
                 )
             )
+            if self._writes_each and any(child.kind == "to" for child in children[node]):
+                node.wanted |= {EACH}
 
     def _count(self, partitions_of: Mapping[str, int]) -> dict[Node, int]:
         """Return the partition count of each node's output."""

@@ -35,6 +35,7 @@ from streamlog.streams.rows.time_analysis import Timing
 from streamlog.streams.rows.topology import Subtopology
 from streamlog.streams.running.batch_size import BatchSize
 from streamlog.streams.running.copartitioning import Copartitioning
+from streamlog.streams.running.empty_results import explain_empty_results
 from streamlog.streams.running.garbage_collection import LARGE_RECORDS, rare_collections
 from streamlog.streams.running.metrics import EngineMetrics
 from streamlog.streams.running.planning import checked_deployment, plan_topology
@@ -142,6 +143,9 @@ class Engine:
         self._idle = IdleTimeouts(idle_ms, idle_ms)
         self._deployment = None if copartitioning else checked_deployment(program, cluster)
         self._copartitioning = copartitioning or Copartitioning(program, cluster)
+        self._sorted_topics: set[str] = set()
+        self._is_explained = True
+        """Whether the results have been checked since the last batch."""
         self._use(plan_topology(program, cluster))
         self.tasks: dict[tuple[int, int], Task] = {}
         self._timers_due: dict[tuple[int, int], list[int | None]] = {}
@@ -168,7 +172,7 @@ class Engine:
     def _use(self, plans: list[Subtopology]) -> None:
         """Create the topics that plans need, and record them in the manifest."""
         program, cluster, self.plans = self.program, self.cluster, plans
-        self._timing = timing = Timing(program.topology.nodes, plans, program.hooks.links())
+        self._timing = timing = self._new_timing()
         for name, topic, message in timing.warnings():
             pitfalls.warn(name, f"{program.subject}, topic {topic!r}", message, count=0)
         make_topics(program, cluster, plans)
@@ -176,6 +180,11 @@ class Engine:
         self._trimming = TopicPurger(cluster, timing.moves)
         if self._deployment is not None:
             self._deployment.record(plans)
+
+    def _new_timing(self) -> Timing:
+        topology, links = self.program.topology, self.program.hooks.links()
+        topology.write_each_change(links.is_looked_up)
+        return Timing(topology.nodes, self.plans, links, self._sorted_topics)
 
     def _open(self) -> None:
         program, cluster = self.program, self.cluster
@@ -373,10 +382,7 @@ class Engine:
         wall_ms = self.wall_ms()
         taken = self._scheduler.take(self.tasks, limit, wall_ms, self._idle)
         if self.has_new_links:  # checked last, because `taken` may be from a new writer
-            self._timing, taken = (
-                Timing(self.program.topology.nodes, self.plans, self.program.hooks.links()),
-                None,
-            )
+            self._timing, taken = self._new_timing(), None
             self.reopen()
         if taken is None:
             self._recovery = Recovery.NONE
@@ -393,7 +399,11 @@ class Engine:
             if self._reader.has_skipped and not self._reader.buffered:
                 self._reader.has_skipped = False
                 self.commit_positions()
+            if not (self._is_explained or has_advanced or self._reader.buffered):
+                self._is_explained = True
+                explain_empty_results(self.program.subject, self.tasks.values())
             return int(has_advanced)
+        self._is_explained = False
         if sum([len(some.order) for some in taken.values()]) < LARGE_RECORDS:
             return self._process(taken, wall_ms)
         with rare_collections():
@@ -466,6 +476,9 @@ class Engine:
         self.program.hooks.on_assigned()
         if self._deployment is not None and not self._deployment.on_assigned():
             raise _TopicsChanged
+        if begun := {tp.topic for tp, progress in added.items() if progress.done} - self._timing.ordered:
+            self._sorted_topics |= begun  # in offset order, some of their records would be processed again
+            raise _TopicsChanged
         self._has_been_assigned = True
         readers, disks = self._timing.readers, self.program.run.disks
         wanted = {(readers[tp.topic].number, tp.partition) for tp in self._reader.buffers}
@@ -492,6 +505,8 @@ class Engine:
             )
             task.time.after_restoring(inputs[key])
             task.stream_ms = task.committed_ms = max(task.stream_ms, *task.time.input_ms.values())
+            for timer in task.timers:
+                timer.restore(inputs[key].values(), self.wall_ms())
             for timer, kept_ms in zip(task.timers, self._timers_due.pop(key, ()), strict=False):
                 timer.resume(kept_ms)
             self.tasks[key] = task

@@ -18,6 +18,7 @@ from streamlog.format.batch_columnar import HAS_VALUE
 from streamlog.record import TopicPartition
 from streamlog.streams.rows.topology import reads_values
 from streamlog.streams.running.batch_size import ReadAhead
+from streamlog.streams.running.input_checks import InputChecks
 from streamlog.streams.tasks.intake import PartitionBuffer
 from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.purge import AgeWatch
@@ -44,6 +45,7 @@ class InputReader:
 
     Attributes:
         buffers: The buffer of each assigned partition.
+        first_written_ms: The lowest timestamp among the first records of the inputs that have an event time.
         generation: A number that changes whenever the assignment does. It is 0 before the first and after `close`.
     """
 
@@ -75,7 +77,8 @@ class InputReader:
         self._on_assigned, self._on_read, self._extract = on_assigned, on_read, extract
         self._wall_ms, self._until = wall_ms, until
         self._clock = runtime_of(cluster).clock
-        self._ages = AgeWatch(program, cluster)
+        self._ages, self._checks = AgeWatch(program, cluster), InputChecks(program)
+        self.first_written_ms: int | None = None
         self._fields: tuple[str, ...] = ("key", "value", "timestamp", "headers")
         if not reads_values(program.topology.nodes):
             self._fields = ("key", HAS_VALUE, "timestamp", "headers")
@@ -258,6 +261,11 @@ class InputReader:
         buffer, rule = self.buffers[tp], self._timing.rules.get(tp.topic)
         if not buffer.has_records and columns.timestamps:
             self._ages.look(tp, columns.timestamps[0], self._clock.wall_ms())
+            if rule is not None and (
+                self.first_written_ms is None or columns.timestamps[0] < self.first_written_ms
+            ):
+                self.first_written_ms = columns.timestamps[0]
+        self._checks.check(columns)
         self._on_read(columns)
         if len(columns) > 1 and "value" in self._fields:
             self._ahead.measure(columns.values or ())
@@ -274,9 +282,13 @@ class InputReader:
             self.consumer
         ).commits.lost.clear()  # their records were discarded, so the next commit is safe
         added = assignment - self.buffers.keys()
-        committed = self.committed(tp for tp in added if timing.readers[tp.topic] in timing.tracked)
+        committed = self.committed(
+            tp for tp in added if timing.readers[tp.topic] in timing.tracked or tp.topic in timing.moves
+        )
         progress = {tp: committed[tp][1] if tp in committed else TimeProgress() for tp in added}
         for tp in sorted(added):
+            if timing.readers[tp.topic] not in timing.tracked:
+                progress[tp] = TimeProgress(done=progress[tp].done)
             self.buffers[tp] = (ReorderBuffer if tp.topic in timing.ordered else PartitionBuffer)(
                 progress[tp]
             )

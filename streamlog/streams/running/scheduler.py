@@ -12,6 +12,8 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.record import TopicPartition
 from streamlog.streams.running.topics import all_partitions
 from streamlog.streams.running.writers import Writers, high_watermarks
@@ -34,6 +36,9 @@ if TYPE_CHECKING:
 Tasks = Mapping[tuple[int, int], "Task"]
 REPLAY_GAP_MS: Final = 86_400_000
 """A table is a reference table for a replay only if its first row is this much later than the events."""
+IMPORT_GAP_MS: Final = 60_000
+IMPORT_RATIO: Final = 10
+"""A smaller gap suffices if it is this many times the time between writing the row and writing the events."""
 
 
 class Scheduler:
@@ -99,6 +104,12 @@ class Scheduler:
         upstream = Upstream(self._senders, timing.watermarked, self._states, others)
         unread = self._reader.unread(self._ends)
         bounds = self._admit(upstream, unread)
+        table_ms = UNLIMITED
+        if timing.links.tables and timeouts.holding_ms:  # a finite run comes after those of its writers
+            table_ms = self._writers.table_bound(wall_ms)
+            unread |= self._reader.unread(
+                {tp: end for tp, end in self._written.items() if tp.topic in timing.links.tables}
+            )
         watermarks = {
             topic: self._advance(topic, upstream.channels(topic), wall_ms, timeouts)
             for topic in timing.watermarked - timing.followed
@@ -106,7 +117,7 @@ class Scheduler:
         taken: dict[TopicPartition, TakenRecords] = {}
         for plan in timing.plans:
             if plan in timing.merged:
-                taken |= self._take_merged(plan, unread, bounds, limit, wall_ms)
+                taken |= self._take_merged(plan, unread, bounds, table_ms, limit, wall_ms)
             else:
                 taken |= take_all(
                     {tp: buffer for tp, buffer in buffers.items() if tp.topic in plan.sources}, limit
@@ -138,12 +149,14 @@ class Scheduler:
 
     def progress(self, tasks: Tasks) -> dict[TopicPartition, TimeProgress]:
         """Return the progress to commit for each assigned partition that is tracked."""
-        found: dict[TopicPartition, TimeProgress] = {}
+        progress: dict[TopicPartition, TimeProgress] = {}
         for task in tasks.values():
             if task.plan in self._timing.tracked:
                 clocks = task.time.saved()
-                found |= {tp: self._progress(tp, clocks) for tp in self.partitions_of(task)}
-        return found
+                timers = {timer.key: timer.due_ms for timer in task.timers if timer.due_ms is not None}
+                for tp in self.partitions_of(task):
+                    progress[tp] = replace(self._progress(tp, clocks), timers=timers)
+        return progress
 
     def _progress(self, tp: TopicPartition, clocks: dict[str, SavedTime]) -> TimeProgress:
         buffer = self._reader.buffers[tp]
@@ -180,9 +193,9 @@ class Scheduler:
             self._generation = generation
         remote = reader.committed(self._tracked - buffers.keys() if timing.watched else ())
         self.is_shared = bool(remote or timing.outputs)
-        if timing.followed:
+        if timing.followed or timing.links.tables:
             self._writers.refresh()
-            for topic in timing.followed:
+            for topic in timing.followed | timing.links.tables:
                 self._written |= high_watermarks(self._cluster, topic)
         self._ends = ends = reader.end_offsets([*remote, *(self._tracked & buffers.keys())])
         if timing.merged:
@@ -244,6 +257,7 @@ class Scheduler:
         plan: Subtopology,
         unread: set[TopicPartition],
         bounds: Mapping[TopicPartition, int],
+        table_ms: int,
         limit: int,
         wall_ms: int,
     ) -> dict[TopicPartition, TakenRecords]:
@@ -256,7 +270,7 @@ class Scheduler:
         if (loading := self._take_reference_rows(buffers, unread, limit, wall_ms)) is not None:
             return loading
         times = {tp: buffer.times(limit) for tp, buffer in buffers.items()}
-        frontiers: list[Frontier] = []
+        frontiers: list[Frontier] = [(table_ms, -1)] if table_ms < UNLIMITED else []
         for tp, buffer in buffers.items():
             if tp in bounds:
                 frontiers.append((bounds[tp], ranks[tp.topic]))
@@ -288,14 +302,21 @@ class Scheduler:
             if stream is None or stream.columns is None or not stream.columns.timestamps:
                 continue
             event_ms, written_ms = stream.bound_ms, stream.columns.timestamps[0]
+            imported_ms: int | None = written_ms
             if stream.columns.topic in self._timing.moves:  # its timestamps have been replaced
-                written_ms = wall_ms
+                written_ms, imported_ms = wall_ms, self._reader.first_written_ms
             table_ms = table.bound_ms if table.time_ms < 0 else table.time_ms
-            if event_ms >= 0 and table_ms - event_ms > max(REPLAY_GAP_MS, written_ms - table_ms):
-                if count := bisect_right(table.times(limit), written_ms):
-                    return {tp: table.take(range(count))}
-                if not len(table) and tp in unread:
-                    return {}
+            gap_ms = table_ms - event_ms if event_ms >= 0 else 0
+            if gap_ms <= max(REPLAY_GAP_MS, written_ms - table_ms):
+                if imported_ms is None or gap_ms <= max(
+                    IMPORT_GAP_MS, IMPORT_RATIO * (imported_ms - table_ms)
+                ):
+                    continue
+                written_ms = imported_ms
+            if count := bisect_right(table.times(limit), written_ms):
+                return {tp: table.take(range(count))}
+            if not len(table) and tp in unread:
+                return {}
         return None
 
     def _paused_tasks(self, plan: Subtopology) -> set[int]:

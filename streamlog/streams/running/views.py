@@ -8,13 +8,14 @@ from functools import cached_property
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog import pitfalls
 from streamlog.client.suggestions import Listed
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.streams.rows.aliases import SuggestsNames
 from streamlog.streams.rows.copies import copied, copied_column
 from streamlog.streams.rows.event_time import to_ms
 from streamlog.streams.rows.formats import uses_registry
-from streamlog.streams.rows.topology import handed_on
+from streamlog.streams.rows.topology import PROCESS, handed_on
 from streamlog.streams.rows.windows import WindowValue
 from streamlog.streams.running.store_reader import StoreReader
 from streamlog.streams.steps.joins.join_keys import KeyEncoder
@@ -102,13 +103,24 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
 
         def look_up(stores: list[Store]) -> Any:
             for stored in encodings:
-                for store in stores:
-                    state = store.entries.committed.get(stored)
-                    if state is not None:
-                        return self._results([state])[0]
-            return _MISSING
+                states = [
+                    state for store in stores if (state := store.entries.committed.get(stored)) is not None
+                ]
+                if states:
+                    return self._results(states[:1])[0], len(states)
+            return _MISSING, 0
 
-        return self._read(look_up)
+        value, partitions = self._read(look_up)
+        if partitions > 1:
+            self._warn_of_split_key(key)
+        return value
+
+    def _warn_of_split_key(self, key: object) -> None:
+        _, node = self._program.topology.stores.get(self._spec.name, (None, None))
+        if node is not None and node.kind == PROCESS:
+            message = f"several partitions have their own value for the key {key!r:.80}, and a lookup returns only one"
+            subject = f"{self._program.subject}, store {self._spec.name!r}"
+            pitfalls.warn("key-in-several-partitions", subject, message, count=0)
 
     def __contains__(self, key: object) -> bool:
         return self._stored(key) is not _MISSING
@@ -179,8 +191,12 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         """Yield the keys and values without copying them."""
         low = None if start is None else self._encodings(start)[0]
         high = None if end is None else self._encodings(end)[0]
+        previous = None
         for key, value in self._read(lambda stores: sorted(self._committed(stores), key=itemgetter(0))):
             if (low is None or key >= low) and (high is None or key < high):
+                if key == previous and self._spec.windows is None:
+                    self._warn_of_split_key(self._spec.key_format.decode_one(key))
+                previous = key
                 yield self._spec.key_format.decode_one(key), value
 
     def _committed(self, stores: list[Store]) -> Iterator[tuple[bytes, Any]]:

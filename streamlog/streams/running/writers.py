@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 STALL_MS: Final = 60_000
 """A writer that holds a watermark back for this long without advancing is logged."""
+TABLE_WAIT_MS: Final = 15_000
+"""How long lookups wait for a writer that does not advance. A killed process is replaced sooner."""
 Committed = Mapping[TopicPartition, tuple[int, TimeProgress]]
 
 
@@ -45,6 +47,8 @@ class Writers:
         self.committed: dict[str, Committed] = {}
         self._states: dict[str, dict[TopicPartition, PartitionState]] = {}
         self._channels: dict[tuple[str, str], list[WatermarkInput]] = {}
+        self._table_bounds: dict[str, tuple[int, int]] = {}
+        """The bound of each writer that lookups wait for, and since when."""
         self._stalls: dict[str, tuple[int, int, int]] = {}
         """The limit of each writer that holds a watermark back, since when, and the reader's time then."""
 
@@ -70,6 +74,27 @@ class Writers:
     def channels(self, feed: Feed) -> list[WatermarkInput]:
         """Return the inputs of a topic's watermark, one for each task that writes to it."""
         return [channel for writer in feed.writers for channel in self._channels_of(writer, feed.clock)]
+
+    def table_bound(self, wall_ms: int) -> int:
+        """Return a time before which the writers' existing input will add no row to the tables that are looked up."""
+        links, bounds = self._links, {}
+        feeds = [links.feeds[topic] for topic in links.tables]
+        for feed in feeds:
+            for writer in (self._states.keys() & feed.writers) - links.paused - bounds.keys():
+                feeds += filter(None, links.writers[writer].values())
+                states = self._states[writer]
+                upstream = Upstream(_senders(states, feed.clock), (), states, {})
+                bound_ms = upstream.bound(feed.clock) if states else UNLIMITED
+                known = self._table_bounds.get(writer)
+                bounds[writer] = known if known is not None and known[0] == bound_ms else (bound_ms, wall_ms)
+        self._table_bounds, lowest_ms = bounds, UNLIMITED
+        for writer, (bound_ms, since_ms) in bounds.items():
+            if wall_ms - since_ms < TABLE_WAIT_MS:
+                lowest_ms = min(lowest_ms, bound_ms)
+            elif bound_ms < UNLIMITED:
+                message = f"query {writer} has a backlog and has not advanced for {TABLE_WAIT_MS // 1000} s"
+                self._warn("table-query-stalled", writer, message + ", so its table is joined as it is")
+        return lowest_ms
 
     def holding_back(self) -> list[str]:
         """Return the writers, direct or not, that can still write results for their existing input."""

@@ -11,7 +11,7 @@ The result of a `process` or timer function is its output: None for nothing, a v
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import count, repeat
 from types import GeneratorType
 from typing import TYPE_CHECKING, Any, Final
@@ -32,11 +32,13 @@ from streamlog.streams.rows.topology import EACH, EVERY, PROCESS, VALUES, Node, 
 from streamlog.streams.rows.typedefs import AnyStream, Value
 from streamlog.streams.steps.repartition import settled
 from streamlog.streams.steps.state import State, apply_calls
+from streamlog.streams.tasks.watermarks import clock_key
 from streamlog.values.keys import written_key
 
 if TYPE_CHECKING:
     from streamlog.streams.program import Program
     from streamlog.streams.tasks.intake import RecordLocations
+    from streamlog.streams.tasks.progress import TimeProgress
     from streamlog.streams.tasks.task import Task
 
 Output = tuple["bytes | None", Value, int, int, Headers]
@@ -180,7 +182,11 @@ class Timer:
     ) -> None:
         self._task, self._function = task, function
         self._every_ms, self._is_wall = every_ms, is_wall
-        self._due_ms: int | None = None
+        self.key = clock_key(f"{getattr(function, '__name__', '')} {every_ms} {is_wall}")
+        """Its key in `TimeProgress.timers`. With another name or interval, it starts a new schedule."""
+        self.due_ms: int | None = None
+        self.is_unsaved = False
+        """Whether the first interval has started since the last commit."""
         self.kept_ms: int | None = None
         """The time of the next tick, as of the last committed batch."""
         self._state = None if spec is None else State(task.store(spec))
@@ -188,26 +194,34 @@ class Timer:
     def is_due(self, wall_ms: int) -> bool:
         """Return whether a tick is due. The first call starts the first interval."""
         now_ms = wall_ms if self._is_wall else self._task.stream_ms
-        if self._due_ms is None and now_ms >= 0:
-            self._due_ms = self.kept_ms = now_ms + self._every_ms
-        if self._due_ms is None or self._due_ms > now_ms:
+        if self.due_ms is None and now_ms >= 0:
+            self.due_ms = self.kept_ms = now_ms + self._every_ms
+            self.is_unsaved = True
+        if self.due_ms is None or self.due_ms > now_ms:
             return False
-        self._due_ms += max(0, (now_ms - self._due_ms) // self._every_ms - TICKS_MAX + 1) * self._every_ms
+        self.due_ms += max(0, (now_ms - self.due_ms) // self._every_ms - TICKS_MAX + 1) * self._every_ms
         return True
+
+    def restore(self, inputs: Iterable[TimeProgress], wall_ms: int) -> None:
+        """Resume the committed schedule. Of the ticks that were missed meanwhile, only the last one remains."""
+        saved = [progress.timers[self.key] for progress in inputs if self.key in progress.timers]
+        if saved and self.due_ms is None:
+            missed = max(0, (wall_ms - max(saved)) // self._every_ms) if self._is_wall else 0
+            self.resume(max(saved) + missed * self._every_ms)
 
     def resume(self, kept_ms: int | None) -> None:
         """Resume the schedule of the timer whose batch failed."""
-        self._due_ms = self.kept_ms = kept_ms
+        self.due_ms = self.kept_ms = kept_ms
 
     def commit(self) -> None:
-        self.kept_ms = self._due_ms
+        self.kept_ms, self.is_unsaved = self.due_ms, False
 
     def __call__(self, *_: object) -> RowBatch | None:
         task, state, function = self._task, self._state, self._function
         ticks: list[int] = []
-        while self.is_due(task.wall_ms) and self._due_ms is not None:
-            ticks.append(self._due_ms)
-            self._due_ms += self._every_ms
+        while self.is_due(task.wall_ms) and self.due_ms is not None:
+            ticks.append(self.due_ms)
+            self.due_ms += self._every_ms
         if not ticks:
             return None
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.batch import RowBatch
@@ -14,6 +14,8 @@ from streamlog.streams.steps.evaluation import filled, kept
 
 if TYPE_CHECKING:
     from streamlog.streams.tasks.task import Task
+
+_CONDITIONS: Final = ("filter", "split")
 
 
 def source(
@@ -28,6 +30,12 @@ def source(
     def open(task: Task) -> Operate:
         seen = format_for(format, node.wanted)
         read: Operate = handed_on if seen is None else lambda rows: decoded(task, seen, rows, node)
+        if (
+            seen is not None
+            and seen is not format
+            and any(step.kind in _CONDITIONS for step in task.plan.nodes)
+        ):
+            read = _with_fallback(seen, lambda rows: decoded(task, format, rows, node))
 
         def read_checked(rows: RowBatch) -> RowBatch:
             key_format.check_keys(rows.keys, rows.headers)
@@ -52,6 +60,21 @@ def source(
     if timestamp is not None or max_ahead_ms is not None:
         node.time_rule = TimeRule(format, timestamp, max_ahead_ms)
     return node
+
+
+def _with_fallback(fields: Format, read_whole: Operate) -> Operate:
+    """Return a function that decodes only some fields, or the whole values of a batch in which one is missing.
+
+    A condition may exclude that record before any step needs the field.
+    """
+
+    def read(rows: RowBatch) -> RowBatch:
+        try:
+            return rows.with_values(fields.decode(rows.encoded or []), rows.encoded)
+        except Exception:
+            return cast(RowBatch, read_whole(rows))
+
+    return read
 
 
 def format_for(format: Format, wanted: frozenset[str]) -> Format | None:

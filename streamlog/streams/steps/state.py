@@ -15,12 +15,12 @@ Invariant: the result of a batch is the same as if the failed calls had never be
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, MutableMapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from streamlog.config.durations import duration_ms
 from streamlog.streams.rows.aliases import SuggestsNames
-from streamlog.streams.rows.copies import copied
+from streamlog.streams.rows.copies import copied, is_equal
 from streamlog.streams.rows.type_tags import IMMUTABLE, is_builtin
 from streamlog.streams.rows.typedefs import Value
 from streamlog.values.keys import written_key
@@ -32,6 +32,7 @@ T = TypeVar("T")
 Call = tuple[int, int, Value]
 """The stream time of a call, its index in the batch, and its input."""
 
+_MISSING: Final = object()
 SWEEP_CHANGES_MIN: Final = 10_000
 """Expired entries are deleted after this many changes, or half as many as the store has entries if that is more."""
 SHARED_READS: Final = 16
@@ -111,6 +112,49 @@ class State(SuggestsNames):
             self.put(key, None)
 
     __delitem__ = delete
+
+    def setdefault(self, key: object, default: Any = None, ttl: object = None) -> Any:
+        """Return a key's value, after storing `default` as `put` does if the key does not exist."""
+        if key not in self:
+            self.put(key, default, ttl)
+        return self.get(key)
+
+    def pop(self, key: object, default: Any = _MISSING) -> Any:
+        """Delete a key and return its value. If it does not exist, return `default` or raise `KeyError`."""
+        value = self[key] if default is _MISSING else self.get(key, default)
+        self.delete(key)
+        return value
+
+    def popitem(self) -> tuple[Any, Any]:
+        """Delete some key, and return it with its value. Raise `KeyError` if there is none."""
+        for key in self:
+            return key, self.pop(key)
+        raise KeyError("the state is empty")
+
+    def update(self, other: Mapping[Any, Any] | Iterable[tuple[Any, Any]] = (), /, **named: Any) -> None:
+        """Store the items of a mapping or an iterable of pairs, and the keyword arguments."""
+        for key, value in dict(other, **named).items():
+            self.put(key, value)
+
+    def clear(self) -> None:
+        """Delete all keys of this partition."""
+        for key in self.keys():
+            self.put(key, None)
+
+    def __len__(self) -> int:
+        """Count the keys of this partition, which takes time in proportion to their number."""
+        return sum(1 for _ in self._entries())
+
+    def __bool__(self) -> bool:
+        return any(self._entries())
+
+    def keys(self) -> list[Any]:
+        """Return the keys, as in `items`."""
+        return list(iter(self))
+
+    def values(self) -> list[Any]:
+        """Return the values, in the order of `items`."""
+        return [value for _, value in self.items()]
 
     def __iter__(self) -> Iterator[Any]:
         return (_shown(key) for key, _ in self._entries())
@@ -225,7 +269,7 @@ class State(SuggestsNames):
     def _is_unchanged(self, first: Any, other: Any) -> bool:
         """Return whether two values would be stored alike. Equality ignores the order of a dict, for example."""
         encode = self._store.format.encode_one
-        return _is_equal(first, other) and encode(first) == encode(other)
+        return is_equal(first, other) and encode(first) == encode(other)
 
     def _is_worth_sharing(self, key: bytes) -> bool:
         entry = self._touched[key]
@@ -271,6 +315,9 @@ class State(SuggestsNames):
             )
 
 
+MutableMapping.register(State)
+
+
 def apply_calls(
     state: State | None,
     calls: Iterable[Call],
@@ -296,13 +343,6 @@ def apply_calls(
         except Exception as error:
             fail(index, error)
     return results
-
-
-def _is_equal(first: Any, other: Any) -> bool:
-    try:
-        return (first == other) is True
-    except (TypeError, ValueError, ArithmeticError):  # NumPy arrays, or a signaling NaN
-        return False
 
 
 def _shown(key: bytes) -> str | bytes:

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from streamlog.streams.rows.topology import ALL, Node, RepartitionNode, Subtopology
+from streamlog.streams.rows.topology import Node, RepartitionNode, Subtopology
 
 
 class Ownership:
@@ -24,8 +24,6 @@ class Ownership:
 
     Attributes:
         copying: The steps with `Node.modifies` whose input is shared.
-        preserving: Those that pass their rows on to a step that uses the values and the bytes that they were read
-            from interchangeably. A change to such a value must not be passed on.
     """
 
     def __init__(self, plan: Subtopology, runs_before: Callable[[Node, Node], bool]) -> None:
@@ -38,19 +36,14 @@ class Ownership:
                 self._children[parent].append(node)
         for move in plan.sends:
             self._children[move.parents[0]].append(move)
-        self.preserving = {node for node in plan.nodes if node.modifies and self._reaches_bytes(node)}
         self.copying: set[Node] = set()
         shared: set[Node] = set()
         for node in plan.nodes:
             inputs = [parent in shared or not self._is_last(node, parent) for parent in _parents(node)]
             if node.modifies and inputs[0]:
                 self.copying.add(node)
-            if node.shares or (any(inputs) and not self._owns(node)):
+            if node.shares or (any(inputs) and not node.modifies):
                 shared.add(node)
-
-    def _owns(self, node: Node) -> bool:
-        """Return whether a step keeps and emits nothing of a shared input."""
-        return node.modifies and node not in self.preserving
 
     def _is_last(self, node: Node, parent: Node) -> bool:
         """Return whether all other readers of a step's output have finished with it when `node` gets it."""
@@ -58,16 +51,8 @@ class Ownership:
         others.remove(node)
         return parent.kind == "split" or all(  # the branches of a split have different rows
             not other.takes_values
-            or ((self._owns(other) or other.kind == "to") and self._runs_before(other, node))
+            or ((other.modifies or other.kind == "to") and self._runs_before(other, node))
             for other in others
-        )
-
-    def _reaches_bytes(self, node: Node) -> bool:
-        """Return whether a step passes its rows on unchanged to a step with `Node.reuses_bytes`."""
-        return node.passes >= ALL and any(
-            child.reuses_bytes or self._reaches_bytes(child)
-            for child in self._children[node]
-            if node in _parents(child)
         )
 
 

@@ -67,6 +67,7 @@ class TimeProgress(msgspec.Struct, frozen=True, omit_defaults=True):
         clocks: The stream times of the task's steps. All partitions of a task store the same ones.
         routes: The repartition topics and output clocks that the partition's records reach, if other
             applications follow this one.
+        timers: The time of the next tick of each of the task's timers.
     """
 
     time_ms: int = -1
@@ -77,6 +78,7 @@ class TimeProgress(msgspec.Struct, frozen=True, omit_defaults=True):
     clocks: dict[str, SavedTime] = {}
     passed: int = 0
     routes: dict[str, Route] | None = None
+    timers: dict[str, int] = {}
 
     def encode(self) -> str:
         """Return the metadata string."""

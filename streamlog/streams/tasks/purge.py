@@ -96,6 +96,9 @@ class AgeWatch:
     def __init__(self, program: Program, cluster: Cluster) -> None:
         self._subject, self._cluster = program.subject, cluster
         self._tables = {spec.source_topic for spec, _ in program.topology.stores.values()}
+        for topic in (table.topic for table in program.global_tables):
+            self._tables.add(topic)
+            self.look(TopicPartition(topic, 0), 0, 0)
 
     def look(self, place: TopicPartition, timestamp: int, now_ms: int) -> None:
         """Check a partition, given the timestamp of the first record that was read from it."""

@@ -41,6 +41,7 @@ from streamlog.streams.tasks.task_time import TaskTime, TrackedTime
 if TYPE_CHECKING:
     from streamlog.record import Headers
     from streamlog.streams.rows.time_analysis import Timing
+    from streamlog.streams.steps.joins.as_of import LookupSample
     from streamlog.streams.steps.processor import Timer
     from streamlog.streams.tasks.checkpoint import LoggedStore
     from streamlog.streams.tasks.disk import DiskRegion
@@ -102,6 +103,8 @@ class Task:
         wall_ms: The wall-clock time of the current batch.
         stream_ms: The highest event time that has been read.
         committed_ms: The same before the current batch.
+        first_ms: The lowest event time of the first batch, or -1 if the stores had a stream time before it.
+        lookups: A sample of the lookups of each join with a table.
         last_order: The position of the current batch's last record.
     """
 
@@ -128,7 +131,9 @@ class Task:
         self.time = TaskTime(timing, plan)
         self.wall_ms = 0
         self.stream_ms = self.committed_ms = -1
+        self.first_ms: int | None = None
         self.last_order = 0
+        self.lookups: dict[Node, LookupSample] = {}
         numbers = {node: number for number, node in enumerate(plan.nodes)}
         self._numbers = numbers
         self._at = 0
@@ -301,6 +306,9 @@ class Task:
         the CPU cache are processed several times faster. The other steps get the whole batch.
         """
         self.origin, self.wall_ms, self.last_order = BatchOrigin(parts), wall_ms, 0
+        if self.first_ms is None and given:
+            has_run = any(getattr(store, "now_ms", -1) >= 0 for store in self.stores.values())
+            self.first_ms = -1 if has_run else min(min(rows.timestamps) for rows in given.values())
         for rows in given.values():
             self.stream_ms = max(self.stream_ms, rows.newest_ms)
             self.last_order = max(self.last_order, rows.order[-1])
@@ -363,7 +371,7 @@ class Task:
     def is_due(self, wall_ms: int) -> bool:
         """Return whether a timer or a watermark gives the task work, even without records."""
         due = [timer.is_due(wall_ms) for timer in self.timers]  # a timer starts when it is first checked
-        return True in due or self.time.is_due
+        return True in due or self.time.is_due or any(timer.is_unsaved for timer in self.timers)
 
     def commit(self) -> None:
         self.sends, self.origin, self.committed_ms = [], BatchOrigin(()), self.stream_ms

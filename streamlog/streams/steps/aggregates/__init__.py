@@ -23,7 +23,9 @@ from streamlog.streams.steps.aggregates.functions import (
     first,
     last,
     max_,
+    max_by,
     min_,
+    min_by,
     reduce,
     sum_,
 )
@@ -43,7 +45,9 @@ __all__ = [
     "halves",
     "last",
     "max_",
+    "max_by",
     "min_",
+    "min_by",
     "reduce",
     "sum_",
 ]

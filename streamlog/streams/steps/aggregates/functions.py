@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from datetime import date, time, timedelta
 from decimal import Context, Decimal, getcontext, localcontext
@@ -15,10 +16,11 @@ from streamlog.errors import ConfigError
 from streamlog.streams.rows.arguments import described
 from streamlog.streams.rows.async_calls import blocking
 from streamlog.streams.rows.copies import copied
-from streamlog.streams.rows.expressions import Selector, col
+from streamlog.streams.rows.expressions import Selector, col, paired
 from streamlog.streams.rows.group_reduce import COUNT, MAX, MIN, SUM, reduce_groups
 from streamlog.streams.rows.number_column import ComparedColumn, NumberColumn
 from streamlog.streams.rows.signatures import check_signature
+from streamlog.streams.rows.text_order import SAMPLE_VALUES, check_text_order
 from streamlog.streams.rows.typedefs import AggregateState, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate, Partials
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
@@ -123,10 +125,17 @@ class _Min(Aggregate):
     """The function that selects the value to keep."""
 
     def gather(self, values: list[Value]) -> Partial:
+        if type(values[0]) is str:
+            check_text_order(self, values)
         return self.choose(values)
 
     def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
+        check_text_order(self, column)
         return reduce_groups(self.operation, groups, count, column)
+
+    def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
+        check_text_order(self, partials, states)
+        return super().join_all(states, partials)
 
     def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
         try:
@@ -153,6 +162,36 @@ class _Max(_Min):
     name = "max_"
     operation = MAX
     choose = staticmethod(max)
+
+
+class _MinBy(Aggregate):
+    """The argument, a partial and the state are each a list of a value and what it is compared by."""
+
+    name = "min_by"
+    holds = 1
+    column = ComparedColumn
+    replaces = staticmethod(operator.lt)
+    """Whether a later record replaces an earlier one."""
+
+    def gather_all(self, groups: list[int], count: int, column: Sequence[Value]) -> list[Partial]:
+        check_text_order(self, [pair[1] for pair in column[:SAMPLE_VALUES]])
+        return super().gather_all(groups, count, column)
+
+    def gather(self, values: list[Value]) -> Partial:
+        return functools.reduce(self.join, values, None)
+
+    def join(self, state: AggregateState, partial: Partial) -> AggregateState:
+        if partial is None or partial[0] is None or partial[1] is None:
+            return state
+        return partial if state is None or self.replaces(partial[1], state[1]) else state
+
+    def result(self, state: list[Value]) -> Value:
+        return state[0]
+
+
+class _MaxBy(_MinBy):
+    name = "max_by"
+    replaces = staticmethod(operator.ge)
 
 
 class _Average(Aggregate):
@@ -365,6 +404,26 @@ def max_(of: Selector = col) -> Aggregate:
         of: An expression or a function of the value. Records for which it is None are ignored.
     """
     return _Max(of)
+
+
+def min_by(of: Selector, by: Selector) -> Aggregate:
+    """Keep the value of the record for which `by` is smallest. Of several such records, the first one counts.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+        by: The same for what is compared, such as `col.time`.
+    """
+    return _MinBy(paired(of, by, "min_by"))
+
+
+def max_by(of: Selector, by: Selector) -> Aggregate:
+    """Keep the value of the record for which `by` is largest. Of several such records, the last one counts.
+
+    Args:
+        of: An expression or a function of the value. Records for which it is None are ignored.
+        by: The same for what is compared, such as `col.time`.
+    """
+    return _MaxBy(paired(of, by, "max_by"))
 
 
 def average(of: Selector = col) -> Aggregate:

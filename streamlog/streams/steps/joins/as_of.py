@@ -18,6 +18,29 @@ if TYPE_CHECKING:
 Version = tuple[int, Value, Value, int]
 """A change of a row: its position in the batch, the old value, the new value and the timestamp."""
 _position: Final = itemgetter(0)
+SAMPLED_LOOKUPS: Final = 10_000
+SAMPLED_KEYS: Final = 32
+
+
+class LookupSample:
+    """The outcome of a task's first lookups in a table, and some of the keys that found no row."""
+
+    def __init__(self, table: AsOf) -> None:
+        self._table = table
+        self.lookups = self.misses = 0
+        self.missed_keys: set[bytes] = set()
+
+    def add(self, keys: Sequence[bytes | None], rows: Sequence[Value]) -> None:
+        """Count lookups, given the row that each one found, until the sample is complete."""
+        if self.lookups < SAMPLED_LOOKUPS:
+            missed = [key for key, row in zip(keys, rows, strict=True) if row is None and key is not None]
+            self.lookups, self.misses = self.lookups + len(keys), self.misses + len(missed)
+            self.missed_keys.update(missed[: SAMPLED_KEYS - len(self.missed_keys)])
+
+    def count_rows(self) -> int:
+        """Return how many of the missed keys have a row by now."""
+        keys = list(self.missed_keys)
+        return sum(row is not None for row in self._table.values(keys, range(len(keys)), None))
 
 
 class AsOf:

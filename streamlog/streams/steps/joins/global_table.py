@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from streamlog.client.cluster.latest import LatestRecords, at_offsets
+from streamlog.client.cluster.latest import LatestRecords, at_offsets, warn_of_missing_keys
 from streamlog.client.groups.resent_copies import columns_for
 from streamlog.columns import FIELDS, Columns
 from streamlog.record import TopicPartition
@@ -95,7 +95,9 @@ class GlobalTables:
     def _apply(self, columns: Columns) -> None:
         self._key_formats[columns.topic].check_keys(columns.keys or [], columns.headers)
         judge = partial(self._judge, TopicPartition(columns.topic, columns.partition))
-        self._faults.drop(take_rows(self._faults.application, self.stores[columns.topic], columns, judge))
+        keyless = take_rows(self._faults.application, self.stores[columns.topic], columns, judge)
+        self._faults.drop(keyless)
+        warn_of_missing_keys(columns.topic, keyless)
 
     def _judge(self, place: TopicPartition, offset: int, error: Exception) -> None:
         """Handle an undecodable row. It is read again at every start, so it is not a dead letter."""

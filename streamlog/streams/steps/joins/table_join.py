@@ -33,7 +33,7 @@ from streamlog.streams.rows.signatures import check_signature
 from streamlog.streams.rows.topology import EACH, OLDS, VALUES, Node, Operate
 from streamlog.streams.rows.typedefs import AnyStream, AnyTable, Value
 from streamlog.streams.steps.evaluation import filled, kept
-from streamlog.streams.steps.joins.as_of import AsOf
+from streamlog.streams.steps.joins.as_of import AsOf, LookupSample
 from streamlog.streams.steps.materialize import materialized
 from streamlog.streams.steps.repartition import settled
 
@@ -161,6 +161,7 @@ def join_table(
 
     def open(task: Task) -> Operate:
         as_of = AsOf(table, task)
+        sample = task.lookups[node] = LookupSample(as_of)
 
         def operate(rows: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
             if rows is None or not len(rows):
@@ -168,6 +169,7 @@ def join_table(
             if has_none(rows.shown):
                 rows = rows.where([value is not None for value in rows.shown])
             others = as_of.values(rows.keys, rows.order, changes)
+            sample.add(rows.keys, others)
             if condition is not None:
                 others = _satisfying(task, condition, rows, others, node)
             if needs_table and has_none(others):

@@ -1,0 +1,69 @@
+"""Inspect the bytecode of an application's functions. Each answer errs on the side that is stated."""
+
+from __future__ import annotations
+
+import builtins
+import dis
+from collections.abc import Collection, Iterator
+from types import CodeType, FunctionType
+from typing import Final
+
+_ARITHMETIC: Final = frozenset({"abs", "max", "min", "round", "sorted", "sum"})
+_READING: Final = _ARITHMETIC | {
+    *("all", "any", "bool", "float", "int", "isinstance", "len", "print", "repr", "str"),
+    *("endswith", "get", "items", "keys", "lower", "split", "startswith", "strip", "upper", "values"),
+}
+"""The built-in functions and methods that do not change their arguments."""
+_CHANGING: Final = ("STORE_SUBSCR", "STORE_ATTR", "STORE_SLICE", "DELETE_SUBSCR", "DELETE_ATTR")
+_BOOLEAN_WORDS: Final = frozenset({"true", "false", "yes", "no"})
+
+
+def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions of some code, and of the lambdas and comprehensions in it."""
+    for instruction in dis.get_instructions(code):
+        yield instruction
+        if isinstance(instruction.argval, CodeType):
+            yield from _instructions(instruction.argval)
+
+
+def may_change_arguments(function: object) -> bool:
+    """Return False only if a function certainly leaves its arguments as they are."""
+    if not isinstance(function, FunctionType):
+        return not any(function is getattr(builtins, name, None) for name in _READING)
+    steps = list(_instructions(function.__code__))
+    if any(
+        step.opname in _CHANGING or (step.opname == "BINARY_OP" and step.argrepr.endswith("="))
+        for step in steps
+    ):
+        return True
+    if not any(step.opname.startswith("CALL") and "INTRINSIC" not in step.opname for step in steps):
+        return False
+    names = {step.argval for step in steps if step.opcode in dis.hasname}
+    has_others = function.__closure__ or function.__defaults__ or function.__kwdefaults__
+    return bool(has_others) or not names <= _READING - function.__globals__.keys()
+
+
+def unconverted_fields(function: object, fields: Collection[str], is_condition: bool) -> list[str]:
+    """Return the fields that a function names, if it computes, compares or tests and has no way to convert text.
+
+    A function that refers to any other function or class, such as `float`, is taken to convert them.
+    """
+    if not isinstance(function, FunctionType):
+        function = getattr(function, "given", None)
+    if not isinstance(function, FunctionType):
+        return []
+    steps = list(_instructions(function.__code__))
+    names = {step.argval for step in steps if step.opname == "LOAD_GLOBAL"}
+    outer = [function.__globals__.get(name, getattr(builtins, name, None)) for name in names - _ARITHMETIC]
+    strings = {step.argval for step in steps if step.opname == "LOAD_CONST" and isinstance(step.argval, str)}
+    if function.__closure__ or not all(isinstance(value, (int, float, list, dict)) for value in outer):
+        return []
+    if any(text.lower() in _BOOLEAN_WORDS or text[-1:].isdigit() for text in strings.difference(fields)):
+        return []  # it compares the text on purpose
+    computes = any(
+        step.opname in ("COMPARE_OP", "UNARY_NOT")
+        or (step.opname == "BINARY_OP" and step.argrepr != "[]")
+        or step.opname.endswith(("IF_TRUE", "IF_FALSE"))
+        for step in steps
+    )
+    return sorted(strings.intersection(fields)) if computes or is_condition or names & _ARITHMETIC else []

@@ -1,0 +1,71 @@
+"""Explain why an application that has processed all of its input has few results or none."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.config.durations import format_duration
+from streamlog.errors.wording import plural
+from streamlog.streams.rows.topology import Node, topics_of, upstream_of
+
+if TYPE_CHECKING:
+    from streamlog.streams.steps.joins.as_of import LookupSample
+    from streamlog.streams.tasks.task import Task
+
+LONG_GRACE_MS: Final = 3_600_000
+MANY_MISSES: Final = 10
+"""This many failed lookups are no coincidence, if they are also a tenth of all."""
+
+
+def explain_empty_results(subject: str, tasks: Collection[Task]) -> None:
+    """Warn of lookups that precede their rows, and of results that wait for a long grace period."""
+    samples: dict[Node, list[LookupSample]] = {}
+    waiting: dict[Node, list[Task]] = {}
+    for task in tasks:
+        for node, sample in task.lookups.items():
+            samples.setdefault(node, []).append(sample)
+        for node in task.plan.nodes:
+            if node.holds_results and task.first_ms is not None:
+                waiting.setdefault(node, []).append(task)
+    for node, own_samples in samples.items():
+        _check_lookups(subject, node, own_samples)
+    for node, own_tasks in waiting.items():
+        _check_grace(subject, node, own_tasks)
+
+
+def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> None:
+    lookups, misses = sum(sample.lookups for sample in samples), sum(sample.misses for sample in samples)
+    are_many = misses >= MANY_MISSES and MANY_MISSES * misses >= lookups
+    is_suspect = are_many or 2 * misses > lookups
+    keys = sum(len(sample.missed_keys) for sample in samples)
+    if is_suspect and keys and 2 * sum(sample.count_rows() for sample in samples) >= keys:
+        tables = ", ".join(map(repr, sorted(topics_of(upstream_of(node.parents[1:])))))
+        message = (
+            f"{misses:,} of the first {plural(lookups, 'record')} found no row. The table has rows for their "
+            "keys, but those are newer than the records, which see the table as of their own time"
+        )
+        pitfalls.warn("rows-newer-than-events", f"{subject}, join with {tables}", message, count=0)
+    elif are_many and 2 * misses > lookups:
+        return  # the rows may still be loaded
+    for sample in samples:  # a row that is written from now on did not exist at the time of the lookup
+        sample.missed_keys.clear()
+
+
+def _check_grace(subject: str, node: Node, tasks: list[Task]) -> None:
+    """Warn if a window has ended, and the input so far spans less than the grace period."""
+    grace_ms, size_ms = node.delay_ms - node.reach_ms, node.reach_ms
+    if node.kind == "final" and (store := node.parents[0].store) is not None and store.windows is not None:
+        grace_ms, size_ms = store.windows.grace_ms, store.windows.size_ms
+    first_ms = min(task.first_ms or 0 for task in tasks)
+    newest_ms, size_ms = max(task.stream_ms for task in tasks), max(1, size_ms)
+    if grace_ms < max(LONG_GRACE_MS, 2 * size_ms) or first_ms < 0:
+        return
+    if first_ms // size_ms < newest_ms // size_ms and newest_ms - first_ms < grace_ms:
+        message = (
+            f"it holds {'unmatched records' if node.meets else 'its results'} back for a grace period of "
+            f"{format_duration(grace_ms // 1000 * 1000)} in event time, and its input so far spans only "
+            f"{format_duration(newest_ms - first_ms)}"
+        )
+        pitfalls.warn("results-wait-for-grace", f"{subject}, {node!r}", message, count=0)

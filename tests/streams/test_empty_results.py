@@ -1,0 +1,236 @@
+"""Programs that would have no results, or wrong ones, get the right ones or a named warning."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import MutableMapping
+
+import pytest
+
+from streamlog import Streams, col, max_, max_by, min_by, pitfalls, session, sum_, tumbling
+from streamlog.files.column_types import HEADER
+from streamlog.testing import TopologyDriver
+
+HOUR = 3_600_000
+
+
+@pytest.fixture(autouse=True)
+def _fresh_warnings():
+    pitfalls.take()
+
+
+def warned():
+    return [text.rpartition("[")[2][:-1] for text in pitfalls.take()]
+
+
+def send(cluster, topic, rows, key=None, **options):
+    if topic not in cluster.topics:
+        cluster.create_topic(topic, partitions=2, retention_ms=-1)
+    with cluster.producer(value_serializer="json") as producer:
+        for row in rows:
+            producer.send(topic, row, key=key and str(row[key]).encode(), **options)
+
+
+def read(cluster, topic):
+    with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
+        consumer.assign([partition.topic_partition for partition in cluster.topic(topic)])
+        return [json.loads(record.value) for record in consumer]
+
+
+def enriched(cluster, **options):
+    app = Streams(cluster, "shop")
+    orders = app.stream("orders", value="json", **options).rekey(col.customer)
+    orders.join(app.table("customers", value="json")).to("enriched")
+    app.run(stop_at_end=True)
+    return len(read(cluster, "enriched"))
+
+
+def test_imported_events_of_today_find_rows_that_were_loaded_before(cluster):
+    send(cluster, "customers", [{"id": n} for n in range(4)], "id")
+    start = int(time.time() * 1000) - HOUR
+    send(cluster, "orders", [{"id": n, "customer": n % 4, "time": start + n} for n in range(20)], "id")
+    assert (enriched(cluster, timestamp=col.time), warned()) == (20, [])
+
+
+@pytest.mark.parametrize(
+    ("first_id", "row_ms", "expected"),
+    [(0, 2_000, (0, ["rows-newer-than-events"])), (0, 500, (3, [])), (10, 2_000, (0, []))],
+)
+def test_rows_that_are_newer_than_their_lookups_are_reported(cluster, first_id, row_ms, expected):
+    send(cluster, "customers", [{"id": first_id + n} for n in range(3)], "id", timestamp=row_ms)
+    send(cluster, "orders", [{"customer": n} for n in range(3)], timestamp=1_000)
+    assert (enriched(cluster), warned()) == expected
+
+
+@pytest.mark.parametrize(
+    ("build", "expected"),
+    [
+        (lambda app: app.table("rows"), ["table-records-without-keys"]),
+        (lambda app: (app.global_table("rows"), app.stream("other")), ["table-records-without-keys"]),
+        (lambda app: app.stream("rows").group_by_key().count(), ["records-without-keys"]),
+        (lambda app: app.stream("rows").join(app.table("other")), ["records-without-keys"]),
+        (lambda app: app.stream("rows", value="json").rekey(col.id).to_table(), []),
+    ],
+)
+def test_records_without_keys_are_reported(cluster, build, expected):
+    send(cluster, "rows", [{"id": 1}, {"id": 2}])
+    send(cluster, "other", [])
+    build(app := Streams(cluster, "shop"))
+    app.run(stop_at_end=True)
+    assert warned() == expected
+
+
+@pytest.mark.parametrize(("policy", "expected"), [("delete", ["table-topic-expires"]), ("compact", [])])
+def test_global_table_on_an_expiring_topic_is_reported(cluster, policy, expected):
+    cluster.create_topic("countries", cleanup_policy=policy)
+    send(cluster, "orders", [])
+    app = Streams(cluster, "shop")
+    app.stream("orders").join(app.global_table("countries")).to("taxed")
+    app.run(stop_at_end=True)
+    assert warned() == expected
+
+
+@pytest.mark.parametrize(("factor", "expected"), [(1, ["event-time-in-seconds"]), (1000, [])])
+def test_event_time_in_seconds_is_reported(cluster, factor, expected):
+    send(cluster, "clicks", [{"user": "a", "time": 1_760_000_000.5}], "user")
+    app = Streams(cluster, "site")
+    app.stream("clicks", value="json", timestamp=col.time * factor).group_by_key().window(
+        session("1m")
+    ).count()
+    app.run(stop_at_end=True)
+    assert warned() == expected
+
+
+@pytest.mark.parametrize(
+    ("size", "grace", "expected"),
+    [("1m", "1d", ["results-wait-for-grace"]), ("1m", "5s", []), ("1d", "1h", [])],
+)
+def test_results_that_wait_for_a_long_grace_period_are_reported(cluster, size, grace, expected):
+    send(cluster, "clicks", [{"user": "a", "time": n * 60_000} for n in range(5)], "user")
+    app = Streams(cluster, "site")
+    clicks = app.stream("clicks", value="json", timestamp=col.time)
+    clicks.group_by(col.user).window(tumbling(size, grace=grace)).count().emit("final").to("counts")
+    app.run(stop_at_end=True)
+    assert warned() == expected
+
+
+@pytest.mark.parametrize("look", [lambda store: store["tea"], lambda store: list(store.items())])
+@pytest.mark.parametrize(("key", "expected"), [("id", ["key-in-several-partitions"]), ("item", [])])
+def test_store_key_in_several_partitions_is_reported(cluster, look, key, expected):
+    send(cluster, "orders", [{"id": n, "item": "tea"} for n in range(10)], key)
+    app = Streams(cluster, "shop")
+    app.stream("orders").process(lambda record, state: state.put("tea", 1), store="sold")
+    app.run(stop_at_end=True)
+    look(app.store("sold"))
+    assert warned() == expected
+
+
+@pytest.mark.parametrize("step", ["peek", "filter", "rekey"])
+def test_change_in_place_is_written(cluster, step):
+    send(cluster, "signups", [{"id": 1, "password": "x"}, {"id": 2}], "id")
+    app = Streams(cluster, "shop")
+    signups = app.stream("signups", value="json")
+    getattr(signups, step)(lambda value: value.pop("password", "none")).repartition(2).to("public")
+    signups.to("private")
+    app.run(stop_at_end=True)
+    assert sorted(read(cluster, "public"), key=str) == [{"id": 1}, {"id": 2}]
+    assert {"id": 1, "password": "x"} in read(cluster, "private")
+
+
+@pytest.mark.parametrize(
+    ("build", "expected"),
+    [
+        (lambda rows: rows.filter(col.paid), (1, [])),
+        (lambda rows: rows.filter(lambda row: row["paid"] == "true"), (1, [])),
+        (lambda rows: rows.filter(lambda row: row["paid"]), (2, ["csv-cells-as-text"])),
+        (lambda rows: rows.map(lambda row: int(row["units"]) * 2), (2, [])),
+        (lambda rows: rows.map(lambda row: row["units"] * 2 + ""), (2, ["csv-cells-as-text"])),
+        (lambda rows: rows.map(lambda row: {"n": row["units"]}), (2, [])),
+    ],
+)
+def test_csv_cells_have_their_type_or_a_warning(cluster, build, expected):
+    types = [(HEADER, b'{"paid": "boolean", "units": "integer"}')]
+    send(cluster, "orders", [{"paid": "true", "units": "3"}, {"paid": "false", "units": "4"}], headers=types)
+    app = Streams(cluster, "shop")
+    build(app.stream("orders", value="json")).to("out")
+    app.run(stop_at_end=True)
+    assert (len(read(cluster, "out")), warned()) == expected
+
+
+@pytest.mark.parametrize(
+    ("prices", "expected"), [(["9.50", "100.00"], ["numbers-ordered-as-text"]), (["00120", "90100"], [])]
+)
+def test_numbers_that_are_ordered_as_text_are_reported(prices, expected):
+    app = Streams(":memory:", "shop")
+    app.stream("sales", value="json").group_by_key().aggregate("highest", max_(col.price))
+    with TopologyDriver(app, partitions={"sales": 2}) as driver:
+        for price in prices:
+            driver.send("sales", {"price": price}, key="tea")
+    assert warned() == expected
+
+
+def test_timer_keeps_its_schedule_across_restarts():
+    app, fired = Streams(":memory:", "site"), []
+    app.stream("visits")
+    app.every("1d")(lambda now_ms: fired.append(now_ms))
+    with TopologyDriver(app, partitions={"visits": 2}) as driver:
+        for _ in range(5):
+            driver.advance("10h")
+            driver.restart()
+    assert len(fired) == 4 and fired[2] - fired[0] == 24 * HOUR
+
+
+@pytest.mark.parametrize("price", [col.price, lambda trade: trade["price"]])
+def test_min_by_and_max_by_give_the_open_and_close(cluster, price):
+    for trades in ([(5, 20), (3, 10), (4, 10), (None, 1), (6, None)], [(8, 30), (9, 30), (7, 25)]):
+        send(cluster, "trades", [{"coin": "a", "price": p, "time": t} for p, t in trades], "coin")
+        app = Streams(cluster, "candles")
+        by_coin = app.stream("trades", value="json").group_by(col.coin)
+        by_coin.aggregate("candles", open=min_by(price, col.time), close=max_by(price, col.time))
+        app.run(stop_at_end=True)
+    assert app.store("candles")["a"] == {"open": 3, "close": 9}
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        (col.n - col.get("off", 0), [4, 5, 5]),
+        (col.get("off", col.n * 2), [1, 10, 10]),
+        (col.get("user").get("age", 7) + col.n, [8, 12, 12]),
+        (col.get, [0, 0, 0]),
+    ],
+)
+def test_optional_field_has_a_default(expression, expected):
+    app = Streams(":memory:", "shop")
+    app.stream("orders", value="json").map(expression).to("out")
+    with TopologyDriver(app) as driver:
+        for extra in ({"off": 1, "user": {"age": 3}}, {"off": None, "user": {}}, {}):
+            driver.send("orders", {"n": 5, "get": 0} | extra)
+        assert [value for _, value in driver.read("out")] == expected
+
+
+def test_filter_excludes_records_that_lack_a_later_field(cluster):
+    send(cluster, "events", [{"id": 1, "type": "opened"}, {"id": 1, "type": "paid", "cents": 5}], "id")
+    app = Streams(cluster, "bank")
+    paid = app.stream("events", key="str", value="json").filter(col.type == "paid")
+    paid.group_by_key().aggregate("balance", sum_(col.cents))
+    app.run(stop_at_end=True)
+    assert app.store("balance")["1"] == 5
+
+
+def test_state_is_a_mutable_mapping():
+    def use(state):
+        state.setdefault("seen", []).append(1)
+        state.update({"a": 1}, b=2)
+        results = [len(state), sorted(state.keys()), state.pop("a"), state.pop("a", None), len(dict(state))]
+        if len(state["seen"]) == 2:
+            state.clear()
+        return [*results, bool(state), sorted(state.values(), key=str), isinstance(state, MutableMapping)]
+
+    app, model = Streams(":memory:", "shop"), {}
+    app.stream("in").process(lambda record, state: {"results": use(state)}, store="state").to("out")
+    with TopologyDriver(app, partitions={"in": 2}) as driver:
+        for _ in range(3):
+            driver.send("in", b"", key="k")
+            assert driver.read("out") == [("k", {"results": use(model)})]
