@@ -53,6 +53,7 @@ from streamlog.sql.functions.types import BIGINT, INTEGER, STRING, UNKNOWN, SqlT
 from streamlog.sql.semantics import SEMANTICS, Semantics
 from streamlog.sql.typedefs import Block, Column, RowStruct
 from streamlog.streams.rows.arguments import described
+from streamlog.streams.rows.event_time import check_unit
 from streamlog.streams.rows.expressions import col
 from streamlog.streams.rows.formats import Format, format_of
 from streamlog.streams.rows.topology import SourceNode
@@ -465,6 +466,7 @@ class TopicSource:
         else:  # The topic had no such field when its columns were inferred.
             (given,) = JsonValues({name: UNKNOWN}, True, True).read(part, [name], ignore_losses)
         times = milliseconds(given, event_time.pattern)
+        check_unit(f"topic {self.name!r}", times)
         if self.is_table and None in times:  # A tombstone has no value to read the time from.
             records = zip(times, part.timestamps or (), part.values or (), strict=True)
             times = [written if time is None and value is None else time for time, written, value in records]

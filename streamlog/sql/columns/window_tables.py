@@ -17,6 +17,7 @@ from streamlog.sql.functions.types import ANY, TIMESTAMP, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.typedefs import Block, Column, Parameters, SqlValue
 from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.event_time import check_unit
 from streamlog.streams.rows.windows import TimeWindows
 
 BOUNDS: Final = ("window_start", "window_end", "window_time")
@@ -104,6 +105,7 @@ class WindowTable:
         step = max(1, _WINDOWED_ROWS_MAX * (window.advance_ms or window.size_ms) // window.size_ms)
         for count, block in blocks:
             times = milliseconds(self._rows.compute(self._time, block, count))
+            check_unit("a window table function", times)
             for first in range(0, count, step):
                 rows, starts = window_starts(times[first : first + step], window)
                 yield (
@@ -122,6 +124,7 @@ class WindowTable:
         if not total:
             return
         times = milliseconds(self._rows.compute(self._time, whole, total))
+        check_unit("a window table function", times)
         keys = keys_of(
             [self._rows.compute(expression, whole, total) for expression in self._window.partition_by], total
         )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.latest import LatestRecords
+from streamlog.client.cluster.latest import LatestRecords, warn_of_missing_keys
 from streamlog.columns import Columns
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
@@ -26,8 +26,11 @@ def latest_records(
 ) -> Iterator[Columns]:
     """Yield the latest record for each key, omitting deleted keys. See `LatestRecords`."""
     latest = LatestRecords(partitions)
+    keyless = 0
     for part in parts:
+        keyless += (part.keys or []).count(None)
         latest.add(part, part.values or (), part.headers or repeat(None), identities=identify(part))
+    warn_of_missing_keys(topic, keyless)
     for partition, entries in latest.by_partition():
         rows = [entry for entry in entries if entry[3] is not None]
         if rows:

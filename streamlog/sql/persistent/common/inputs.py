@@ -226,6 +226,8 @@ def flow_of(
         frozenset(not_in_values if source.is_declared else ordered),
     )
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
+    if side.is_table:
+        app.program.table_topics.add(source.name)
     moves = partitions not in (None, source.partitions)
     converts = _needs_plain_keys(side, is_joined=key is not None) or (side.respells_keys and keeps)
     if converts or not keeps:

@@ -1,7 +1,7 @@
 """Find the lookups of a stream's records in tables that queries compute.
 
-Such a table gets one update for each key and transaction, and the update of a group has the highest timestamp
-that its aggregation has seen. A lookup as of an earlier time finds an older row, or none.
+A query without subqueries then writes every update, and the lookups wait for it; see `workers/chains.py`. A nested
+query writes one update for each key and transaction, so a lookup as of an earlier time finds an older row, or none.
 """
 
 from __future__ import annotations

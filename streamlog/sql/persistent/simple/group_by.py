@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import Plan
 from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.keys import IN_KEYS
 from streamlog.sql.persistent.common.group_states import GroupStates, retraction_error, with_null_key
@@ -121,6 +122,27 @@ class GroupBy:
 def deletes_empty_groups(plan: Plan) -> bool:
     """Return whether a query on a table has an aggregate that ksqlDB does not allow there."""
     return any(call.about.for_tables is None and not call.aggregate.can_retract for call in plan.calls)
+
+
+def limits_count(having: syntax.Expression | None) -> bool:
+    """Return whether HAVING has an upper limit for a count, as in `COUNT(*) = 1`.
+
+    A group can enter and leave such a result within one batch, so the query must write every update.
+    """
+    for part in () if having is None else parts_of(having):
+        limited: list[syntax.Expression] = []
+        if isinstance(part, (syntax.Between, syntax.In)):
+            limited = [part.operand]
+        elif isinstance(part, syntax.Binary):
+            limited = [part.left] * (part.operator in ("=", "<", "<="))
+            limited += [part.right] * (part.operator in ("=", ">", ">="))
+        if any(
+            isinstance(call, syntax.Call) and "COUNT" in call.name
+            for side in limited
+            for call in parts_of(side)
+        ):
+            return True
+    return False
 
 
 def check_tables(plan: Plan) -> None:

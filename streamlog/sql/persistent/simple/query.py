@@ -40,10 +40,11 @@ from streamlog.sql.persistent.common.row_expressions import RowExpressions, Stre
 from streamlog.sql.persistent.common.rules import KSQLDB
 from streamlog.sql.persistent.common.star_expansion import Expansions, expansions_of
 from streamlog.sql.persistent.common.volatility import CLOCKS, check_repeatable
-from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups
+from streamlog.sql.persistent.simple.group_by import GroupBy, check_tables, deletes_empty_groups, limits_count
 from streamlog.sql.typedefs import Parameters
 from streamlog.streams.app import HookedStreams, Streams
 from streamlog.streams.hooks import Hooks
+from streamlog.streams.rows.topology import EACH
 from streamlog.streams.steps.processor import batches
 from streamlog.streams.table import Table as StreamsTable
 
@@ -347,6 +348,8 @@ class SimpleQuery:
         if plan.is_grouped:
             self.groups = groups = GroupBy(plan, rows, target, is_by_key)
             results = groups.table(of).to_stream().batches(groups.results, value="bytes")
+            if not self._source.is_table and limits_count(query.having):
+                results.node.asks |= {EACH}
             write_results(results, target, has_final_keys=False, sets_time=True)
             return app
         stream = of.to_stream() if isinstance(of, StreamsTable) else of

@@ -24,8 +24,9 @@ from streamlog.sql import syntax
 from streamlog.sql.execution import warn
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.common.lookups import combines_rows, looked_up
+from streamlog.sql.persistent.common.rules import STANDARD
 from streamlog.sql.persistent.common.volatility import clock_in_condition, never_expires
-from streamlog.sql.persistent.planner import Planner, can_hold_results, parsed_query, query_of
+from streamlog.sql.persistent.planner import Planner, can_hold_results, is_flat, parsed_query, query_of
 from streamlog.sql.persistent.workers.query_group import Backlog, QueryGroup, polling
 from streamlog.sql.persistent.workers.supervisor import is_runnable
 from streamlog.sql.semantics import SEMANTICS
@@ -71,6 +72,12 @@ class _Confirmed(NamedTuple):
     chain: _Chain
     assignment: tuple[QueryWorker, int] | None
     """The local worker that had all partitions, and the number of its rebalances."""
+
+
+def _skips_updates(entry: CatalogueEntry) -> bool:
+    """Return whether a query writes only the last update of each key in a batch, even if it is looked up."""
+    query = query_of(entry)
+    return combines_rows(query) and (entry.rules == STANDARD or bool(query.order_by) or not is_flat(query))
 
 
 class CatchUp:
@@ -129,9 +136,9 @@ class CatchUp:
             return found is not None and found.create is not None and found.declared.kind == "TABLE"
 
         for name in looked_up(query_of(entry), is_table) if _has_join(entry.query or "") else ():
-            if any(combines_rows(query_of(writer)) for writer in self._planner.feeding([name])):
+            if any(map(_skips_updates, self._planner.feeding([name]))):
                 message = (
-                    f"query {entry.name} looks up {name} as of each record's timestamp, but a query updates that "
+                    f"query {entry.name} looks up {name} as of each record's timestamp, but a nested query updates that "
                     "table only once for each batch, so a record can find an older row or none. To match "
                     f"the latest rows, create a table that joins (SELECT * FROM {name})"
                 )

@@ -1,8 +1,8 @@
 """Find the queries that are chained by topics, so that watermarks pass from one to the next.
 
-A query is linked to the writers of its inputs if it uses event time, or if a query downstream does. Other
-queries have no links, and so do not pay for them. The links follow from the catalogue alone, because a query
-can be planned only where its functions are registered.
+A query is linked to the writers of its inputs if it uses event time or looks rows up in a table that a query writes,
+or if a query downstream does. Other queries have no links, and so do not pay for them. The links follow from
+the catalogue alone, because a query can be planned only where its functions are registered.
 
 The records of a terminated query stay interleaved in its topic, so the catalogue keeps a note of that:
 
@@ -11,7 +11,7 @@ The records of a terminated query stay interleaved in its topic, so the catalogu
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -22,8 +22,10 @@ from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import STATUS_PREFIX
 from streamlog.sql.persistent.catalogue.log import EMPTY
 from streamlog.sql.persistent.common.inputs import event_time_of
+from streamlog.sql.persistent.common.lookups import looked_up
 from streamlog.sql.persistent.planner import is_flat, query_of, sources_of, spelled
 from streamlog.streams.rows.links import NO_LINKS, Feed, Inputs, Links, OutputClock
+from streamlog.streams.rows.topology import reached
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -57,6 +59,7 @@ class _Query(NamedTuple):
         uses_time: Whether it may have a step with a stream time.
         keeps_order: Whether it owns its topic, and writes results in the order of its only source.
         event_time: The column that it copies to the timestamps of its results.
+        tables: The topics of the tables that it joins with a stream.
     """
 
     sources: dict[str, _Source]
@@ -64,6 +67,7 @@ class _Query(NamedTuple):
     uses_time: bool
     keeps_order: bool
     event_time: EventTime | None
+    tables: frozenset[str]
 
 
 class Chains:
@@ -138,9 +142,19 @@ class _Graph:
         self._linked: dict[str, Inputs] = {}
         """The queries that use event time or feed one that does, upstream first."""
         for name, query in self.queries.items():
-            if query.uses_time:
+            if query.uses_time or not query.tables.isdisjoint(self._writers):
                 self._link(name, ())
+        self._paused = frozenset(entry.name for entry in entries.values() if entry.is_paused)
+        self._looked_up = reached(
+            [name for query in self.queries.values() for name in self._writers_of(query.tables)],
+            lambda name: self._writers_of(self.queries[name].sources),
+        )
+        """The queries whose every update a lookup can see."""
         self._links: dict[str, Links] = {}
+
+    def _writers_of(self, topics: Iterable[str]) -> list[str]:
+        """Return the queries that write some topics."""
+        return [name for topic in topics for name in self._writers.get(topic, ())]
 
     def is_outgrown(self, name: str) -> bool:
         """Return whether a query may rely on the order of a topic that has been given more partitions."""
@@ -154,10 +168,15 @@ class _Graph:
             for other, inputs in reversed(self._linked.items()):
                 if other in upstream:
                     upstream.update(writer for feed in inputs.values() if feed for writer in feed.writers)
+            feeds = {topic: feed for topic, feed in self._linked[name].items() if feed is not None}
+            tables = self.queries[name].tables.intersection(feeds)
             self._links[name] = Links(
-                {topic: feed for topic, feed in self._linked[name].items() if feed is not None},
+                feeds,
                 {other: inputs for other, inputs in self._linked.items() if other in upstream - {name}},
                 self._clocks(name),
+                tables,
+                self._paused.intersection(upstream if tables else ()),
+                name in self._looked_up,
             )
         return self._links[name]
 
@@ -230,6 +249,7 @@ def _described(
         return None
     sources: dict[str, _Source] = {}
     streams = 0
+    tables: dict[str, str] = {}
     for node in sources_of(query):
         found = entries.get(node.name.upper())
         if found is None or found.create is None:
@@ -237,6 +257,8 @@ def _described(
         else:
             known = found.declared
             source = _Source(known.topic, known, event_time_of(known, query, entry.semantics))
+        if source.declared is not None and source.declared.kind == "TABLE":
+            tables[node.name] = source.topic
         streams += source.declared is None or source.declared.kind != "TABLE"
         if source.topic not in sources or sources[source.topic].event_time is None:
             sources[source.topic] = source
@@ -248,4 +270,5 @@ def _described(
     )
     event_time = target.declared.event_time if entry.into is None else None
     keeps_order = is_simple and entry.into is None and not query.joins
-    return _Query(sources, target.declared.topic, uses_time, keeps_order, event_time)
+    joined = frozenset(tables[name] for name in looked_up(query, tables.__contains__))
+    return _Query(sources, target.declared.topic, uses_time, keeps_order, event_time, joined)
