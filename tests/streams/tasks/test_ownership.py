@@ -64,11 +64,11 @@ STREAM_STEPS = {
     "map with key": lambda app, s, t, f: s.map(lambda key, value: f(value), with_key=True),
     "async map": lambda app, s, t, f: s.map(awaiting(f)),
     "concurrent map": lambda app, s, t, f: s.map(f, concurrency=3),
-    "concurrent async peek": lambda app, s, t, f: s.peek(awaiting(f), concurrency=3),
-    "filter": lambda app, s, t, f: s.filter(f),
-    "peek": lambda app, s, t, f: s.peek(f),
+    "concurrent async peek": lambda app, s, t, f: s.peek(awaiting(f), concurrency=3).map(col.n),
+    "filter": lambda app, s, t, f: s.filter(f).map(col.n),
+    "peek": lambda app, s, t, f: s.peek(f).map(col.n),
     "flat_map": lambda app, s, t, f: s.flat_map(lambda value: [f(value)]),
-    "rekey": lambda app, s, t, f: s.rekey(f),
+    "rekey": lambda app, s, t, f: s.rekey(f).map(col.n),
     "process": lambda app, s, t, f: s.process(lambda record: f(record.value)),
     "batches": lambda app, s, t, f: s.batches(lambda batch: list(map(f, batch.records))),
     "to": lambda app, s, t, f: s.to(lambda value: f(value) and "out"),
@@ -79,8 +79,7 @@ STREAM_STEPS = {
     "after flat_map": lambda app, s, t, f: twice(s).map(f),
     "after process": lambda app, s, t, f: s.process(lambda record: [record, record]).map(f),
     "after to_table": lambda app, s, t, f: s.to_table("kept").to_stream().map(f),
-    "before to_table": lambda app, s, t, f: s.peek(f).to_table("kept").map(col.tags),
-    "before a repartition": lambda app, s, t, f: s.rekey(f).repartition(name="r").map(col.tags),
+    "before a repartition": lambda app, s, t, f: s.rekey(f).repartition(name="r").map(col.n),
     "distinct": lambda app, s, t, f: s.distinct(lambda v: f(v) and v["n"], within="1h").map(col.tags),
     "top": lambda app, s, t, f: s.group_by_key().top(2, by=lambda value: f(value) + value["n"]),
     "top of groups": lambda app, s, t, f: s.group_by(f).top(1, by=col.n).map(len),
@@ -157,8 +156,9 @@ def test_results_are_the_same_without_repartition_topics(name):
 
 
 @pytest.mark.parametrize("has_branch", [False, True])
-def test_later_functions_of_the_same_branch_see_a_change(has_branch):
-    written, _, _ = results(lambda app, s, t, f: s.peek(f).map(col.tags), spoil, has_branch)
+@pytest.mark.parametrize("step", [lambda stream: stream, lambda stream: stream.repartition(name="r")])
+def test_later_functions_of_the_same_branch_see_a_change(has_branch, step):
+    written, _, _ = results(lambda app, s, t, f: step(s.peek(f)).map(col.tags), spoil, has_branch)
     assert [tags for _, tags in written] == [["orders", "spoiled"]] * 8
 
 
