@@ -119,6 +119,12 @@ def without_gc() -> Generator[None]:
     gc.enable()
 
 
+def pytest_runtest_makereport() -> None:
+    """Keep named warnings out of the summary. Hundreds of tests cause one on purpose, or use old timestamps."""
+    if "streamlog.pitfalls" in sys.modules:
+        sys.modules["streamlog.pitfalls"].take()
+
+
 def pytest_make_parametrize_id(val: object, argname: str) -> str | None:
     """Keep non-ASCII bytes out of test IDs. gzip data has a timestamp, so workers would disagree on them."""
     return argname if isinstance(val, bytes) and not val.isascii() else None

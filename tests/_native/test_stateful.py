@@ -10,7 +10,7 @@ import pytest
 
 from streamlog._native import speedups
 from streamlog.sql.functions.types import DATE, DECIMAL, TIME, TIMESTAMP, UNKNOWN
-from streamlog.sql.persistent.common.flows import shape_of
+from streamlog.sql.persistent.common.flows import schema_of
 from streamlog.sql.persistent.nested import stored_rows
 from streamlog.streams.steps.joins import candidates
 from streamlog.streams.tasks.deadlines import FOREVER
@@ -32,9 +32,9 @@ SCALARS = [
 
 def packed(types, rows):
     """Return the rows as the C extension and as Python encode them."""
-    shape = shape_of({f"c{number}": type for number, type in enumerate(types)})
-    format, rows = stored_rows.RowFormat(shape), [shape.type(*row) for row in rows]
-    fast = speedups.pack_rows(rows, shape.type, shape.type.__struct_fields__, format._kinds)
+    schema = schema_of({f"c{number}": type for number, type in enumerate(types)})
+    format, rows = stored_rows.RowFormat(schema), [schema.type(*row) for row in rows]
+    fast = speedups.pack_rows(rows, schema.type, schema.type.__struct_fields__, format._kinds)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stored_rows, "_pack_rows", None)
         return fast, format.encode(rows)
@@ -68,10 +68,10 @@ def test_rows_of_decimals_and_times():
     ],
 )
 def test_other_values_are_left_to_python(type, value):
-    shape = shape_of({"a": type})
-    kinds = stored_rows.RowFormat(shape)._kinds
-    for last in (shape.type(value), None):
-        assert speedups.pack_rows([shape.type(None), last], shape.type, ("f0",), kinds) is None
+    schema = schema_of({"a": type})
+    kinds = stored_rows.RowFormat(schema)._kinds
+    for last in (schema.type(value), None):
+        assert speedups.pack_rows([schema.type(None), last], schema.type, ("f0",), kinds) is None
 
 
 @pytest.mark.parametrize("seed", range(30))

@@ -15,14 +15,14 @@ from tests import waiting
 from tests.integration import runners
 from tests.integration.runners import NUMBERS
 
+pytestmark = pytest.mark.posix("SIGTERM")
+
 SECONDS = 60
 PRELUDE = """
 import asyncio, multiprocessing, os, signal, sys, threading, time
 import streamlog, streamlog.aio
 from streamlog.runtime import signals
 from tests.integration import runners
-
-pytestmark = pytest.mark.posix("SIGTERM")
 
 def say(*words):
     os.write(1, " ".join(map(str, words)).encode() + b"\\n")
