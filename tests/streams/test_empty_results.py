@@ -116,7 +116,7 @@ def test_results_that_wait_for_a_long_grace_period_are_reported(cluster, size, g
 
 
 @pytest.mark.parametrize("look", [lambda store: store["tea"], lambda store: list(store.items())])
-@pytest.mark.parametrize(("key", "expected"), [("id", ["key-in-several-partitions"]), ("item", [])])
+@pytest.mark.parametrize(("key", "expected"), [("id", ["store-key-split"]), ("item", [])])
 def test_store_key_in_several_partitions_is_reported(cluster, look, key, expected):
     send(cluster, "orders", [{"id": n, "item": "tea"} for n in range(10)], key)
     app = Streams(cluster, "shop")

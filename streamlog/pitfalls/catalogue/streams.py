@@ -94,7 +94,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Set a shorter one with `grace=`, or in SQL, whose default is one day, with `GRACE PERIOD`.",
     ),
     Pitfall(
-        "key-in-several-partitions",
+        "store-key-split",
         "A store of `process` has a separate value for one key in each of several partitions.",
         "Call `rekey(...)` before `process`, so that the records have the key under which they are stored.",
     ),

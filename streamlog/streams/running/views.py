@@ -120,7 +120,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         if node is not None and node.kind == PROCESS:
             message = f"several partitions have their own value for the key {key!r:.80}, and a lookup returns only one"
             subject = f"{self._program.subject}, store {self._spec.name!r}"
-            pitfalls.warn("key-in-several-partitions", subject, message, count=0)
+            pitfalls.warn("store-key-split", subject, message, count=0)
 
     def __contains__(self, key: object) -> bool:
         return self._stored(key) is not _MISSING
