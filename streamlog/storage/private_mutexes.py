@@ -22,7 +22,8 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from streamlog.runtime import platform
+from streamlog.errors import ClosedError
+from streamlog.runtime import new_process_lock, platform
 from streamlog.runtime.platform import unix
 from streamlog.storage.filesystem import ENGINE_LOCK, FILE_MODE, translated
 from streamlog.storage.reader_table import HEADER, IDLE, LINE_BYTES, ReaderTable, mutex_bytes
@@ -89,6 +90,8 @@ class MutexFreeTable(ReaderTable):
 
     def __init__(self, path: str, initialize: Callable[[Callable[[], object]], None]) -> None:
         self._path, self._pid = path, os.getpid()
+        self._closing = new_process_lock()
+        """Keeps the descriptor from being closed, and its number reused, while another thread locks a byte."""
         self._claims: dict[int, object] = {}
         """The slots that this process's threads have taken or are taking. Byte locks do not exclude threads."""
         descriptor = platform.open_descriptor(
@@ -104,6 +107,10 @@ class MutexFreeTable(ReaderTable):
         except BaseException:
             self._file.close()
             raise
+
+    def close(self) -> None:
+        with self._closing:
+            super().close()
 
     def newest_commit(self) -> int:
         return self._longs[_layout(self._map[:12])[0] // 8]
@@ -140,7 +147,10 @@ class MutexFreeTable(ReaderTable):
         return range(_layout(self._map[:12])[1], len(self._map) // LINE_BYTES)
 
     def _lock(self, kind: int, start: int, length: int = 1) -> bool:
-        return unix.lock_bytes_for_process(self._file.fileno(), kind, start, length)
+        with self._closing:
+            if self._file.closed:
+                raise ClosedError("the store is closed")
+            return unix.lock_bytes_for_process(self._file.fileno(), kind, start, length)
 
     def _holder(self, byte: int) -> int | None:
         if not self._lock(unix.SHARED, byte):

@@ -9,6 +9,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import DiskFullError
+from streamlog.runtime import platform
 from streamlog.storage.env import Environment
 
 pytestmark = pytest.mark.skipif(
@@ -36,7 +37,7 @@ def test_disk_without_a_block_raises(tmp_path, monkeypatch):
         Environment.open(tmp_path)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the check needs Linux")
+@pytest.mark.skipif(not platform.IS_LINUX, reason="the check needs Linux")
 @pytest.mark.parametrize("options", ["shared=True", "mode='r'"])
 def test_deleted_lock_file_keeps_new_processes_out_until_the_others_have_closed(tmp_path, options):
     def open_elsewhere():
