@@ -347,6 +347,7 @@ class InsertQuery(Node, frozen=True):
     query: Query
     text: str
     options: Options = ()
+    if_not_exists: bool = False
 
 
 class InsertValues(Node, frozen=True):
@@ -429,7 +430,7 @@ class Print(Node, frozen=True):
 
 
 class Control(Node, frozen=True):
-    """A TERMINATE, PAUSE or RESUME statement. `name` is None for ALL."""
+    """A TERMINATE, PAUSE, RESUME, ACCEPT or REBUILD statement. `name` is None for ALL."""
 
     what: str
     name: str | None

@@ -450,15 +450,16 @@ class Streams(SuggestsNames):
 
         accept_finding(self.program, name, was)
 
-    def reset(self, store: str | None = None) -> None:
+    def reset(self, store: str | None = None, *, publish: bool = False) -> None:
         """Delete the application's state and offsets, or rebuild one store.
 
         After a full reset, the next run reads the inputs from the beginning and writes all output again.
 
         Args:
             store: The name of a store to rebuild immediately from all input that has been processed so far,
-                together with the stores that depend on it. No output is written again. The old state is kept
-                until the new one is complete.
+                together with the stores that depend on it. The old state is kept until the new one is complete.
+            publish: Whether a rebuild corrects the outputs that hold its tables, by writing the rows that differ
+                and deleting those that no longer exist. By default it writes no output.
 
         Raises:
             IllegalStateError: The application is running, in this process or another.
@@ -467,7 +468,7 @@ class Streams(SuggestsNames):
         """
         from streamlog.streams.running.reset import reset
 
-        reset(self.program, store)
+        reset(self.program, store, publish)
 
     def describe(self) -> Description:
         """Describe the application's steps, stores and repartition topics.

@@ -20,12 +20,14 @@ class Hooks:
         checks_keys: Whether steps watch for equal keys that have different bytes.
         accepts_gaps: Whether the program may resume although unread input has been deleted.
         publishes_errors: Whether `Cluster.flow` shows why the program cannot run or keeps retrying.
+        is_sql: Whether the steps are compiled from a query. Its aggregates then have no names, it decodes only the
+            columns in use, and its functions are not compared between runs.
         orders_tables: Whether an input that is declared as a table is repartitioned if it has gained partitions.
     """
 
     kind = "application"
     checks_keys = publishes_errors = True
-    accepts_gaps = orders_tables = False
+    accepts_gaps = is_sql = orders_tables = False
 
     def __init__(self, faults: Faults | None = None) -> None:
         self.faults = faults

@@ -89,6 +89,10 @@ def add_parser(commands: Commands) -> None:
     accepting.add_argument("name", metavar="NAME", help="the store or topic that the finding names")
     accepting.add_argument("--was", metavar="STORE", help="the previous name of a renamed store")
 
+    _add_reset(streams)
+
+
+def _add_reset(streams: Any) -> None:
     reset = add_command(
         streams,
         "reset",
@@ -101,6 +105,11 @@ def add_parser(commands: Commands) -> None:
         "--store",
         metavar="NAME",
         help="rebuild only this state store and those that depend on it, without writing any output again",
+    )
+    reset.add_argument(
+        "--publish",
+        action="store_true",
+        help="with --store, also correct the outputs that hold the rebuilt tables",
     )
 
 
@@ -273,6 +282,6 @@ def run_reset(arguments: argparse.Namespace, terminal: Terminal) -> int:
         if arguments.store:
             found = [app for app in found if arguments.store in app.program.topology.stores] or found[:1]
         for app in found:
-            app.reset(arguments.store)
+            app.reset(arguments.store, publish=arguments.publish)
             terminal.note(f"{app.name}: {f'rebuilt store {arguments.store}' if arguments.store else 'reset'}")
     return 0

@@ -24,7 +24,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "replaced-table-keeps-rows",
         "After CREATE OR REPLACE, a table's topic has the rows of the earlier query until their keys are updated.",
-        "Drop and recreate the table to compute all rows again.",
+        "Run `REBUILD name` to compute all rows again.",
     ),
     Pitfall(
         "query-resumes-group",

@@ -45,6 +45,7 @@ _TYPES: Final = frozenset({*NAMES, *SYNONYMS})
 STATEMENTS: Final = (
     *("SELECT", "CREATE", "INSERT", "DROP", "SHOW", "LIST", "DESCRIBE", "EXPLAIN", "PRINT"),
     *("TERMINATE", "PAUSE", "RESUME", "ASSERT", "ALTER", "DEFINE", "UNDEFINE", "SET", "UNSET"),
+    *("ACCEPT", "REBUILD"),
 )
 _UNSUPPORTED: Final = {
     "UPDATE": "INSERT a row with the same key to replace it",
@@ -297,14 +298,21 @@ class _Parser(QueryParser):
 
     def _insert(self, word: Token) -> Statement:
         self._need("INTO")
+        if_not_exists = (
+            self._is("IF") and self._words[self._place + 1].upper == "NOT" and self._exists(is_not=True)
+        )
         name = self._name("a stream or table")
-        columns = self._list(lambda: self._name("a column"), ")") if self._take("(") else None
+        columns = (
+            self._list(lambda: self._name("a column"), ")") if not if_not_exists and self._take("(") else None
+        )
         has_options = columns is None and self._is("WITH") and self._is_call()
         options = self._options() if has_options and self._take("WITH") else ()
-        if options or (columns is None and self._is("SELECT", "WITH")):
+        if options or if_not_exists or (columns is None and self._is("SELECT", "WITH")):
             begin = self._word
             query = self._query()
-            return InsertQuery(name, query, self._text_from(begin), options, at=word.at, width=word.width)
+            return InsertQuery(
+                name, query, self._text_from(begin), options, if_not_exists, at=word.at, width=word.width
+            )
         self._need("VALUES") if columns is not None else self._need("SELECT", "VALUES")
 
         def row() -> tuple[Expression, ...]:
@@ -368,7 +376,7 @@ class _Parser(QueryParser):
     def _control(self, word: Token) -> Statement:
         self._take("QUERY")
         name = None if self._take("ALL") else self._topic_name("a query's name, or ALL")
-        options = self._options() if word.upper == "RESUME" and self._take("WITH") else ()
+        options = self._options() if word.upper in ("RESUME", "REBUILD") and self._take("WITH") else ()
         return Control(word.upper, name, options, at=word.at, width=word.width)
 
     def _assert(self, word: Token) -> Statement:
@@ -395,7 +403,7 @@ class _Parser(QueryParser):
 
     _STATEMENTS: Final[dict[str, Callable[[_Parser, Token], Statement]]] = {
         "CREATE": _create, "INSERT": _insert, "DROP": _drop, "SHOW": _show, "LIST": _show, "DESCRIBE": _describe,
-        "DESC": _describe,
+        "DESC": _describe, "ACCEPT": _control, "REBUILD": _control,
         "EXPLAIN": _explain, "PRINT": _print, "TERMINATE": _control, "PAUSE": _control, "RESUME": _control,
         "ASSERT": _assert, "ALTER": _alter, **dict.fromkeys(("DEFINE", "UNDEFINE", "SET", "UNSET"), _assignment),
     }  # fmt: skip

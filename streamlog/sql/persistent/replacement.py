@@ -1,61 +1,245 @@
-"""Validate CREATE OR REPLACE ... AS, which replaces a query while keeping its offsets and state.
+"""CREATE OR REPLACE ... AS, which replaces a query while keeping its offsets.
 
-Changes that leave the state valid are allowed: the selected columns, and WHERE or HAVING conditions that
-apply after the state. Changes to groups, windows, joins, aggregates or a condition before them are rejected,
-because the state would mix the results of two different queries.
+The state is compared as that of any streams application, and is kept wherever that would keep it. A table that is
+only looked up is read again if other columns are needed. Any other change needs a decision in the option `on_change`:
+'accept' keeps the state, and 'rebuild' computes it and the query's table again.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final, NamedTuple, NoReturn
 
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
+from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
 from streamlog.sql.persistent.nested.query import NestedQuery
-from streamlog.streams.deployment.parts import definitions_of
+from streamlog.sql.persistent.planner import query_of
+from streamlog.sql.persistent.rebuilding import ALLOW_LOSS, StoredState, describe_loss, restoring_on_error
+from streamlog.streams.deployment.changes import has_other_columns_only
+from streamlog.streams.deployment.comparison import known_manifest
+from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
+from streamlog.streams.running.reset import rebuild
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
     from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 
+ON_CHANGE: Final = "on_change"
+_OF_EDITS: Final = (Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE, Kind.UNFINISHED, Kind.PARTITIONS)
+"""The findings that an edit can cause. The others affect the old query just as much."""
+_POSITIONAL_FORMATS: Final = ("DELIMITED", "KAFKA")
 
-def check_upgrade(
-    context: Context, text: str, statement: syntax.CreateAs, before: CatalogueEntry, after: CatalogueEntry
-) -> None:
-    """Raise SqlError, suggesting an alternative, if the query of `after` cannot replace that of `before`."""
 
-    def reject(message: str) -> None:
+class Decision(NamedTuple):
+    """The options that say what to do with state that does not fit the new query."""
+
+    on_change: str | None = None
+    allow_loss: bool = False
+
+
+def split_decision(text: str, node: syntax.Node, options: syntax.Options) -> tuple[Decision, syntax.Options]:
+    """Separate `on_change` and `allow_loss` from the other options. Raise SqlError if one is invalid."""
+    given = dict(options)
+    on_change, allow_loss = given.get(ON_CHANGE), given.get(ALLOW_LOSS, False)
+    on_change = on_change.lower() if isinstance(on_change, str) else on_change
+    if on_change not in (None, ACCEPT, REBUILD):
+        message = f"invalid {ON_CHANGE}={on_change!r:.80}: expected {ACCEPT!r} or {REBUILD!r}"
+        raise error_at(text, node.at, node.width, message)
+    if not isinstance(allow_loss, bool):
+        message = f"invalid {ALLOW_LOSS}={allow_loss!r:.80}: expected true or false"
+        raise error_at(text, node.at, node.width, message)
+    others = tuple(option for option in options if option[0] not in (ON_CHANGE, ALLOW_LOSS))
+    return Decision(on_change, allow_loss), others
+
+
+def deleted_input(context: Context, topics: list[str]) -> dict[str, int]:
+    """Return the number of offsets that have been deleted from the start of each topic, omitting zeros."""
+    existing = set(context.cluster.topics).intersection(topics)
+    counts = {
+        topic: sum(part.log_start_offset for part in context.cluster.topic(topic)) for topic in existing
+    }
+    return {topic: count for topic, count in sorted(counts.items()) if count}
+
+
+class Replacement:
+    """One validated replacement. Creating it changes nothing.
+
+    Attributes:
+        rebuilds: Whether the state and the table are computed again.
+        notes: The effects on state that is kept.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        text: str,
+        statement: syntax.CreateAs,
+        entries: tuple[CatalogueEntry, CatalogueEntry],
+        decision: Decision,
+    ) -> None:
+        """Raise SqlError, with the possible remedies, if the second entry cannot replace the first."""
+        self._context, self._text, self._statement, self._decision = context, text, statement, decision
+        self._before, self._after = before, after = entries
+        self.is_edited = (before.query, repr(before.parameters)) != (after.query, repr(after.parameters))
+        self._check_target()
+        self._old, self._new = StoredState(context, before), StoredState(context, after)
+        if dropped := sorted(set(self._old.program.topology.inputs) - set(self._new.program.topology.inputs)):
+            self._reject(f"the query of {statement.name} must keep reading {', '.join(dropped)}")
+        self._reloaded: list[str] = []
+        self.notes: list[str] = []
+        conflicts = [*self._column_conflicts(), *self._state_conflicts()]
+        self.rebuilds = decision.on_change == REBUILD and bool(conflicts or self.is_edited)
+        if conflicts or self.rebuilds:
+            self._check_decision(conflicts)
+
+    def apply(self) -> None:
+        """Stop the old query, and prepare its state for the new one."""
+        self._context.finish(self._before)
+        if not self.is_edited and not self.rebuilds and not self._reloaded:
+            return
+        with restoring_on_error(self._context, self._before):
+            if any(finding.kind is Kind.WAITING for finding in self._new.refusals()):
+                self._old.drain()
+            if self.rebuilds:
+                self._new.rebuild(self._decision.allow_loss)
+                return
+            if self._reloaded:
+                rebuild(self._new.program, self._reloaded, is_alone=True)
+            if self._decision.on_change == ACCEPT:
+                self._new.accept(Kind.CHANGED, Kind.RENAMED, Kind.STALE)
+
+    def _fail(self, message: str) -> NoReturn:
+        raise error_at(self._text, self._statement.at, self._statement.width, message)
+
+    def _reject(self, message: str) -> NoReturn:
+        """Raise the error for a change that no option makes possible."""
+        statement, before = self._statement, self._before
         drop = f"DROP {statement.kind} {statement.name}{' DELETE TOPIC' if before.query else ''}"
-        advice = f"Run {drop} and create it again, or give the new query another name"
-        raise error_at(text, statement.at, statement.width, f"{message}. {advice}")
+        message += f". Run {drop} and create it again, or give the new query another name"
+        for topic, count in deleted_input(self._context, self._context.planner.inputs(self._after)).items():
+            message += f". It will lack the up to {count:,} records that have been deleted from {topic}"
+        self._fail(message)
 
-    old_target, new_target = before.declared, after.declared
-    if old_target.kind != new_target.kind:
-        reject(f"{statement.name} is a {old_target.kind.lower()}")
-    if not before.query:
-        reject(f"{statement.name} is a {old_target.kind.lower()} that no query fills")
-    if (old_target.topic, old_target.value_format) != (new_target.topic, new_target.value_format):
-        reject(f"{statement.name} is stored in the topic {old_target.topic}, as {old_target.value_format}")
-    queries = [context.planner.query(entry) for entry in (before, after)]
-    if queries[0].rules != queries[1].rules and (
-        old_target.kind == "TABLE" or old_target.keys != new_target.keys
-    ):
-        reject(
-            f"the existing rows have semantics={queries[0].rules!r}, and the new query has {queries[1].rules!r}"
+    def _check_target(self) -> None:
+        name, old, new = self._statement.name, self._before.declared, self._after.declared
+        if old.kind != new.kind:
+            self._reject(f"{name} is a {old.kind.lower()}")
+        if not self._before.query:
+            self._reject(f"{name} is a {old.kind.lower()} that no query fills")
+        if (old.topic, old.value_format) != (new.topic, new.value_format):
+            self._reject(f"{name} is stored in the topic {old.topic}, as {old.value_format}")
+        self._queries = [self._context.planner.query(entry) for entry in (self._before, self._after)]
+        old_rules, new_rules = (query.rules for query in self._queries)
+        if old_rules != new_rules and (old.kind == "TABLE" or old.keys != new.keys):
+            self._reject(
+                f"the existing rows have semantics={old_rules!r}, and the new query has {new_rules!r}"
+            )
+
+    def _column_conflicts(self) -> list[Finding]:
+        """Reject changes to the columns that readers cannot follow, and return those that need a rebuild."""
+        old, planner = self._before.declared, self._context.planner
+        columns = {name.upper(): type for name, type in (self._after.declared.columns or {}).items()}
+        others = [
+            e for e in self._context.catalogue.entries().values() if e.query and e.name != self._before.name
+        ]
+        conflicts = []
+        for name, type in (old.columns or {}).items():
+            if (new_type := columns.get(name.upper())) in (type, UNKNOWN):
+                continue
+            now = "is missing in the new query" if new_type is None else f"would be {new_type}"
+            problem = f"the existing rows have a column {name} {type}, which {now}"
+            for other in others:
+                names = {
+                    part.name.upper() for part in parts_of(query_of(other)) if isinstance(part, syntax.Name)
+                }
+                if planner.output(other) == old.topic or (
+                    old.topic in planner.inputs(other) and name.upper() in names
+                ):
+                    self._reject(f"{problem}, and the query {other.name} uses it")
+            if name == old.key_column:
+                self._reject(problem)
+            if new_type is not None or old.value_format in _POSITIONAL_FORMATS:
+                if not self._new.owns_table:
+                    self._reject(problem)
+                conflicts.append(Finding(Kind.CHANGED, name, problem, (REBUILD,)))
+        return conflicts
+
+    def _state_conflicts(self) -> list[Finding]:
+        """Return the reasons why the state cannot simply be kept."""
+        if not self.is_edited and self._new.deployment().parts == self._old.deployment().parts:
+            return []
+        deployment, old_parts = self._new.deployment(), self._old.deployment().parts
+        parts, known = deployment.parts, known_manifest(deployment.parts, deployment.facts).stores
+        conflicts = []
+        for finding in deployment.plan().findings:
+            name = finding.name
+            if finding.kind is Kind.UPGRADED:
+                self.notes += finding.problem.split("; ")[1:]
+            elif (
+                finding.kind is Kind.CHANGED
+                and parts.stores[name].layout.startswith("to_table ")
+                and has_other_columns_only(known[name], parts.stores[name])
+                and not any(name in tables for tables in parts.tables.values())
+                and self._new.obstacle([name]) is None
+            ):
+                self._reloaded.append(name)
+            elif finding.kind in _OF_EDITS and not finding.is_safe:
+                conflicts.append(finding)
+        if self.notes and (column := self._redefined_column()):
+            problem = f"the column {column} has another aggregate ({'; '.join(self.notes)})"
+            conflicts.append(Finding(Kind.CHANGED, column, problem, (REBUILD, ACCEPT)))
+        for name, store in parts.stores.items():
+            if name not in old_parts.stores and not old_parts.inputs.isdisjoint(store.inputs):
+                conflicts.append(Finding(Kind.ADDED, name, f"the step {name!r} is new", (REBUILD,)))
+        old_state, new_state = (
+            query.state if isinstance(query, NestedQuery) else None for query in self._queries
         )
-    columns = {name.upper(): type for name, type in (new_target.columns or {}).items()}
-    for name, type in (old_target.columns or {}).items():
-        found = columns.get(name.upper())
-        if found not in (type, UNKNOWN):
-            now = "is missing in the new query" if found is None else f"would be {found}"
-            reject(f"the existing rows have a column {name} {type}, which {now}")
-    old, new = context.planner.application(before), context.planner.application(after)
-    if (inputs := sorted(old.program.topology.inputs)) != sorted(new.program.topology.inputs):
-        reject(f"the query of {statement.name} must keep reading {', '.join(inputs)}")
-    states = [query.state if isinstance(query, NestedQuery) else None for query in queries]
-    if definitions_of(old.program) != definitions_of(new.program) or states[0] != states[1]:
-        reject(
-            "the existing state is incompatible with different groups, windows, aggregates or joins, and with "
-            "a different WHERE before them"
-        )
+        if old_state != new_state or (old_parts.stores.keys() - parts.stores.keys() and self._new.owns_table):
+            is_readable = parts.stores.keys() == parts.widths.keys() == old_parts.stores.keys()
+            remedies = (REBUILD, ACCEPT) if is_readable else (REBUILD,)
+            conflicts.append(Finding(Kind.CHANGED, "", "the steps before the result differ", remedies))
+        return conflicts
+
+    def _redefined_column(self) -> str | None:
+        """Return an existing column that is computed by a function call that the old query lacks."""
+        old, new = query_of(self._before), query_of(self._after)
+        calls = {fingerprint(part) for part in parts_of(old) if isinstance(part, syntax.Call)}
+        existing = {name.upper() for name in self._queries[0].columns}
+        for name, selected in zip(self._queries[1].columns, new.select, strict=False):
+            column, parts = selected.alias or name, parts_of(selected.expression)
+            is_new = any(isinstance(part, syntax.Call) and fingerprint(part) not in calls for part in parts)
+            if is_new and column.upper() in existing:
+                return column
+        return None
+
+    def _check_decision(self, conflicts: list[Finding]) -> None:
+        """Raise SqlError unless `on_change` resolves all conflicts."""
+        old, new = self._before.declared, self._after.declared
+        problem = "the existing state is incompatible with the new query"
+        problem += f": {conflicts[0].problem}" if conflicts else ""
+        layouts = [
+            (len(keys.columns), None if keys.window_ms is None else keys.window_ms > 0)
+            for keys in (old.keys, new.keys)
+        ]
+        if conflicts and old.kind == "TABLE" and layouts[0] != layouts[1]:
+            self._reject(f"{problem}, and its rows have other keys")
+        can_accept = all(ACCEPT in conflict.remedies for conflict in conflicts)
+        if self._decision.on_change == ACCEPT and can_accept:
+            return
+        obstacle = self._new.obstacle()
+        can_rebuild = all(REBUILD in conflict.remedies for conflict in conflicts)
+        can_rebuild = can_rebuild and (obstacle is None or obstacle.topic is not None)
+        if self.rebuilds and can_rebuild and (obstacle is None or self._decision.allow_loss):
+            return
+        sentences = [problem] if conflicts else []
+        if can_accept:
+            sentences.append(
+                f"To keep the state and apply the change to later records, add WITH ({ON_CHANGE}='accept')"
+            )
+        if obstacle is not None:
+            sentences.append(describe_loss(obstacle))
+        if can_rebuild:
+            options = f"{ON_CHANGE}='rebuild'" + (f", {ALLOW_LOSS}=true" if obstacle else "")
+            sentences.append(f"To compute it again from its input, add WITH ({options})")
+        (self._fail if can_accept or can_rebuild else self._reject)(". ".join(sentences))

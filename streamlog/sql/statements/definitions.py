@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import EVENT_TIME, DerivedTopics, readable_config
 from streamlog.client.rows import Rows
-from streamlog.errors import SqlError, TopicAlreadyExistsError
+from streamlog.errors import SqlError, TopicAlreadyExistsError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
@@ -25,7 +25,7 @@ from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, query_of, sources_of, spelled
-from streamlog.sql.persistent.replacement import check_upgrade
+from streamlog.sql.persistent.replacement import Replacement, deleted_input, split_decision
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import SEMANTICS
@@ -86,6 +86,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     assert isinstance(made, syntax.CreateAs)
     before = context.catalogue.find(made.name)
     if before is not None and made.if_not_exists:
+        keep_running(context, before)
         return done(f"{made.name} already exists")
     if before is not None and (not made.or_replace or before.create is None):
         raise _already_exists(text, made, made.name)
@@ -97,13 +98,15 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     persistent = context.planner.persistent_query(made.text, query, values, before, made.kind, rules)
     _check_kind(text, made, persistent)
     policy, others = split_policy(text, made, others)
+    decision, others = split_decision(text, made, others)
     options = options_of(text, made, others)
     there = spelled(made.name, context.cluster.topics) if before is None else before.declared.topic
     topic = str(options.pop("kafka_topic", there or name))
     for option in OF_KEYS:  # The query determines these options.
         options.pop(option, None)
-    if before is None:  # A replacement must read the same topics as the old query.
+    if before is None or before.query:
         refuse_loop(context, text, made, topic, persistent)
+    if before is None:
         _check_leftovers(context, text, made, topic, persistent.topics)
     columns = _as_before(persistent.columns, {} if before is None else before.declared.columns or {})
     if options.get("format") == "JSON":  # The query writes the keys, so there are no foreign ones to read.
@@ -129,21 +132,53 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
         rules=persistent.rules,
     )
     context.set_policy(text, made, entry, policy)
-    if before is not None:
-        check_upgrade(context, text, made, before, entry)
-        if made.kind == "TABLE" and (before.query, repr(before.parameters)) != (query_text, repr(values)):
-            pitfalls.warn("replaced-table-keeps-rows", f"table {entry.name}", _EARLIER_ROWS, count=0)
+    replacement = None if before is None else Replacement(context, text, made, (before, entry), decision)
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
-    if before is not None:
-        context.finish(before)
-    context.catalogue.put(name, entry)
+    return _start(context, made, entry, persistent, replacement)
+
+
+def _start(
+    context: Context,
+    made: syntax.CreateAs,
+    entry: CatalogueEntry,
+    persistent: Continuous,
+    replacement: Replacement | None,
+) -> Rows:
+    """Store and start the query of a CREATE ... AS SELECT, and describe the outcome."""
+    verb = "created" if replacement is None else "rebuilt" if replacement.rebuilds else "replaced"
+    sentences = [f"{verb} {made.kind.lower()} {made.name}; its query runs"]
+    if replacement is None:
+        warn_of_deleted_input(context, entry)
+    else:
+        replacement.apply()
+        if replacement.is_edited and not replacement.rebuilds:
+            sentences[0] = "; ".join([sentences[0], *replacement.notes])
+            if made.kind == "TABLE":
+                pitfalls.warn("replaced-table-keeps-rows", f"table {entry.name}", _EARLIER_ROWS, count=0)
+    context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
-    message = f"{'created' if before is None else 'replaced'} {made.kind.lower()} {made.name}; its query runs"
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
-        message += ". Its join keeps rows indefinitely; limit that with a time range or RETENTION"
-    return done(message)
+        sentences.append("Its join keeps rows indefinitely; limit that with a time range or RETENTION")
+    return done(". ".join(sentences))
+
+
+def keep_running(context: Context, entry: CatalogueEntry) -> None:
+    """Run the query that IF NOT EXISTS has found in this process, as its creation did. A paused one stays paused."""
+    try:
+        context.workers.start([entry] if entry.query else [])
+    except (SqlError, UnknownTopicOrPartitionError) as error:
+        if not context.group(entry).runners():
+            pitfalls.warn("query-not-started", f"query {entry.name}", str(error).splitlines()[0], count=0)
+
+
+def warn_of_deleted_input(context: Context, entry: CatalogueEntry) -> None:
+    """Warn if a new query cannot read its inputs from their beginning."""
+    for topic, count in deleted_input(context, context.planner.inputs(entry)).items():
+        if readable_config(context.cluster, topic).get("cleanup.policy") != "compact":
+            message = f"its result lacks the up to {count:,} records that were deleted before it was created"
+            pitfalls.warn("query-input-incomplete", f"query {entry.name}, topic {topic!r}", message, count=0)
 
 
 def _check_kind(text: str, made: syntax.CreateAs, persistent: Continuous) -> None:

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from streamlog import pitfalls
 from streamlog.client.cluster.record_sizes import any_size, check_fits, explaining_sizes
 from streamlog.client.rows import Rows
 from streamlog.sql import syntax
@@ -14,13 +17,20 @@ from streamlog.sql.functions.timestamps import to_ms
 from streamlog.sql.functions.types import ANY, TIMESTAMP, cast, changes_values, loses_values
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
+from streamlog.sql.parsing.tree_transforms import fingerprint
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
-from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.planner import parsed_query, query_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
-from streamlog.sql.statements.definitions import done, find_written, refuse_loop
+from streamlog.sql.statements.definitions import (
+    done,
+    find_written,
+    keep_running,
+    refuse_loop,
+    warn_of_deleted_input,
+)
 from streamlog.sql.statements.queries import insert_query_name
 from streamlog.sql.typedefs import Parameters, SqlValue
 
@@ -93,6 +103,10 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     made = part.statement
     assert isinstance(made, syntax.InsertQuery)
     target = find_written(context, text, made, made.name)
+    query_id = dict(made.options).get("query_id")
+    named = context.catalogue.find(query_id) if made.if_not_exists and isinstance(query_id, str) else None
+    if named is not None and (named.into or "").upper() == target.name.upper():
+        return _existing(context, named)
     values = list(parameters[part.parameters])
     (query,) = parse(made.text)
     assert isinstance(query, syntax.Query)
@@ -122,6 +136,10 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     policy, options = split_policy(text, made, options)
     name = insert_query_name(context, text, made, options)
     query_text = expanded(made.text, persistent.expansions)
+    if (same := _same_query(context, target.name, query_text, values)) is not None and query_id is None:
+        if made.if_not_exists:
+            return _existing(context, same)
+        pitfalls.warn("insert-query-repeated", f"query {name}", f"it is a copy of {same.name}", count=0)
     entry = CatalogueEntry(
         None,
         query_text,
@@ -134,6 +152,26 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
         rules=persistent.rules,
     )
     context.set_policy(text, made, entry, policy)
+    warn_of_deleted_input(context, entry)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"created query {name}, which fills {target.name}")
+
+
+def _same_query(context: Context, into: str, query: str, parameters: list[Any]) -> CatalogueEntry | None:
+    """Return an INSERT query with this target that differs at most in layout and letter case."""
+    wanted = into.upper(), fingerprint(parsed_query(query)), msgspec.json.encode(parameters)
+    for entry in context.catalogue.entries().values():
+        if (
+            entry.query
+            and entry.into
+            and (entry.into.upper(), fingerprint(query_of(entry)), msgspec.json.encode(entry.parameters))
+            == wanted
+        ):
+            return entry
+    return None
+
+
+def _existing(context: Context, entry: CatalogueEntry) -> Rows:
+    keep_running(context, entry)
+    return done(f"query {entry.name} already exists")

@@ -1,4 +1,4 @@
-"""Statements that manage persistent queries: EXPLAIN, PAUSE, RESUME and TERMINATE."""
+"""Statements that manage persistent queries: EXPLAIN, PAUSE, RESUME, TERMINATE, ACCEPT and REBUILD."""
 
 from __future__ import annotations
 
@@ -18,18 +18,27 @@ from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_te
 from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
 from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
 from streamlog.sql.persistent.planner import spelled
+from streamlog.sql.persistent.rebuilding import ALLOW_LOSS, StoredState, describe_loss, restoring_on_error
+from streamlog.sql.persistent.replacement import split_decision
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.typedefs import Parameters
+from streamlog.streams.deployment.findings import ACCEPT, Kind, Plan
 
 if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
-_DONE = {"PAUSE": "paused", "RESUME": "resumed", "TERMINATE": "terminated"}
+_DONE = {
+    "PAUSE": "paused",
+    "RESUME": "resumed",
+    "TERMINATE": "terminated",
+    "ACCEPT": "accepted",
+    "REBUILD": "rebuilt",
+}
 
 
 def control(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
-    """Execute PAUSE, RESUME or TERMINATE for one query or for ALL, in every process of the cluster."""
+    """Execute a `syntax.Control` for one query or for ALL, in every process of the cluster."""
     statement = part.statement
     assert isinstance(statement, syntax.Control)
     if statement.name is None:
@@ -41,6 +50,8 @@ def control(context: Context, text: str, part: ScriptStatement, parameters: Para
             context.pause(entry)
         elif statement.what == "RESUME":
             _resume(context, text, statement, entry)
+        elif statement.what in ("ACCEPT", "REBUILD"):
+            _repair(context, text, statement, entry)
         else:
             context.end(entry)
             entry.query, entry.parameters = None, []
@@ -66,6 +77,36 @@ def _resume(context: Context, text: str, statement: syntax.Control, entry: Catal
         # The query may call a function that only the process which ran it has registered.
         if not context.workers.is_remote or not context.group(entry).wait_until_started():
             raise
+
+
+def _repair(context: Context, text: str, statement: syntax.Control, entry: CatalogueEntry) -> None:
+    """Accept the findings that stop a query, or compute its state again. It then runs unless it is paused."""
+    for option, _ in statement.options:
+        if option != ALLOW_LOSS:
+            raise _unknown_option(text, statement, option, [ALLOW_LOSS])
+    decision, _ = split_decision(text, statement, statement.options)
+    state, problem = StoredState(context, entry), None
+    if statement.what == "ACCEPT":
+        refusals = state.refusals()
+        if any(ACCEPT not in finding.remedies for finding in refusals):
+            problem = state.program.hooks.explain_refusal(Plan(entry.name, tuple(refusals)))
+    elif not state.program.topology.stores and not state.owns_table:
+        if statement.name is None:
+            return
+        problem = f"query {entry.name} has no state, and the records that it has written cannot be replaced"
+    elif (obstacle := state.obstacle()) is not None and not (obstacle.topic and decision.allow_loss):
+        problem = f"query {entry.name} was not rebuilt. {describe_loss(obstacle)}"
+        problem += f". To rebuild it regardless, add WITH ({ALLOW_LOSS}=true)" if obstacle.topic else ""
+    if problem is not None:
+        raise error_at(text, statement.at, statement.width, problem)
+    context.pause(entry)
+    with restoring_on_error(context, entry):
+        if statement.what == "ACCEPT":
+            state.accept(*Kind)
+        else:
+            state.rebuild(decision.allow_loss)
+    context.catalogue.put(entry.name, entry)
+    context.workers.start([entry])
 
 
 def insert_query_name(

@@ -7,28 +7,41 @@ from typing import TYPE_CHECKING
 from msgspec.structs import replace
 
 from streamlog.errors import ConfigError
-from streamlog.streams.deployment.changelog_swap import swap_changelogs
-from streamlog.streams.deployment.comparison import known_manifest
+from streamlog.streams.deployment.changes import StoreChange, compare_store
+from streamlog.streams.deployment.comparison import known_manifest, store_changes
 from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
 from streamlog.streams.deployment.lifecycle import Deployment, commit_offsets
-from streamlog.streams.deployment.manifest import MANIFEST, POSITION, Manifest, Swap, write_recorded
-from streamlog.streams.rows.topology import changelog_topic
+from streamlog.streams.deployment.manifest import MANIFEST, POSITION, Manifest, write_recorded
+from streamlog.streams.deployment.upgrade import upgrade
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.program import Program
 
 
-def accept(cluster: Cluster, deployment: Deployment, name: str, was: str | None) -> None:
+def accept(program: Program, deployment: Deployment, name: str, was: str | None) -> None:
     """Resolve the findings about a store or topic. The application must not be running."""
-    parts, facts = deployment.parts, deployment.facts
-    findings = [found for found in deployment.plan().findings if found.name == name and not found.is_safe]
-    if blocking := [found for found in findings if ACCEPT not in found.remedies]:
-        raise _invalid("name", name, f"this cannot be accepted: {blocking[0]}")
+    cluster, parts, facts = program.cluster, deployment.parts, deployment.facts
+    about = [finding for finding in deployment.plan().findings if finding.name == name]
+    findings, change = (
+        [finding for finding in about if not finding.is_safe],
+        store_changes(parts, facts).get(name),
+    )
+    for finding in findings:
+        is_readable = finding.kind is Kind.CHANGED and change is not None and change.can_accept
+        if ACCEPT not in finding.remedies and not is_readable:
+            raise _invalid("name", name, f"this cannot be accepted: {finding}")
     manifest = known_manifest(parts, facts)
-    if was is not None:
-        _take_over(cluster, deployment, manifest, name, was)
+    if was is not None or (
+        change is not None and any(f.kind in (Kind.CHANGED, Kind.STALE) for f in findings)
+    ):
+        change = change if was is None else _take_over(deployment, manifest, name, was)
+        assert change is not None
+        manifest.stores[name] = parts.stores[name]
+        deployment.restore_offsets()
+        upgrade(program, cluster, parts, {name: change}, manifest)
         return
-    if not findings and name not in parts.inputs:
+    if not about and name not in parts.inputs:
         raise _invalid("name", name, "it is neither an input topic nor the name of a finding in app.plan()")
     entries: dict[str, object] = {}
     if name in parts.inputs:
@@ -48,7 +61,7 @@ def _resolve(
 ) -> dict[str, object]:
     """Change the manifest so that a finding no longer applies. Return any other entries to record."""
     parts, facts, name = deployment.parts, deployment.facts, finding.name
-    if finding.kind in (Kind.CHANGED, Kind.STALE, Kind.SHARED):
+    if finding.kind in (Kind.STALE, Kind.SHARED):
         manifest.stores[name] = parts.stores[name]
         return {name: parts.stores[name].signature}
     if finding.kind is Kind.DELETED:
@@ -73,10 +86,10 @@ def _resolve(
     return {}
 
 
-def _take_over(cluster: Cluster, deployment: Deployment, manifest: Manifest, name: str, was: str) -> None:
-    """Give a new store the changelog of one that the program no longer has."""
+def _take_over(deployment: Deployment, manifest: Manifest, name: str, was: str) -> StoreChange:
+    """Change the manifest so that a new store has the state of one that the program no longer has."""
     parts, facts = deployment.parts, deployment.facts
-    if name not in parts.stores or facts.has_changelog(name):
+    if name not in parts.stores or (facts.has_changelog(name) and name in manifest.stores):
         raise _invalid("name", name, "only a store that has not run yet can take over the state of another")
     old = manifest.stores.get(was)
     if old is None or was in parts.stores or not facts.has_changelog(was):
@@ -85,13 +98,13 @@ def _take_over(cluster: Cluster, deployment: Deployment, manifest: Manifest, nam
         raise _invalid("was", was, "that store lacks the records that versions without it have read")
     if old.layout not in ("", parts.stores[name].layout):
         raise _invalid("was", was, f"it holds {old.layout}, but {name!r} holds {parts.stores[name].layout}")
-    del manifest.stores[was]
+    change = compare_store(parts, name, was, old, {})
+    if not change.can_accept:
+        raise _invalid("was", was, f"its windows or aggregates do not fit those of {name!r}")
     manifest.renames[was] = name
     manifest.renames.pop(name, None)
     manifest.stores[name] = parts.stores[name]
-    swap_changelogs(
-        cluster, facts.application, Swap({name: changelog_topic(facts.application, was)}, manifest)
-    )
+    return change
 
 
 def _invalid(option: str, value: str, reason: str) -> ConfigError:

@@ -9,12 +9,14 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.record_sizes import any_size
-from streamlog.record import TopicPartition
+from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.lifecycle import commit_offsets
 from streamlog.streams.deployment.manifest import MANIFEST, SWAP, Swap, write_recorded
 from streamlog.streams.deployment.survey import read_committed
 from streamlog.streams.rows.topology import changelog_topic
+from streamlog.streams.tasks.progress import TimeProgress, decode_progress
 from streamlog.streams.tasks.store_signatures import UNFINISHED
 
 if TYPE_CHECKING:
@@ -32,13 +34,18 @@ def finish_swap(cluster: Cluster, application: str, swap: Swap) -> None:
     write_recorded(cluster, application, dict.fromkeys(swap.sources, UNFINISHED))
     for store, source in swap.sources.items():
         _copy(cluster, source, changelog_topic(application, store))
-    skipped = {
-        TopicPartition(topic, number): end
-        for topic, ends in swap.skipped.items()
-        for number, end in ends.items()
+    committed = backend_of(cluster).coordinator.committed(application, None)
+    offsets = {
+        TopicPartition(topic, number): OffsetAndMetadata(offset, metadata)
+        for topic, number, offset, metadata in swap.progress
     }
-    if skipped:
-        commit_offsets(cluster, application, skipped)
+    for topic, ends in swap.skipped.items():
+        for number, end in ends.items():
+            before = offsets.get(tp := TopicPartition(topic, number)) or committed.get(tp)
+            clocks = {} if before is None else decode_progress(before.metadata, False).clocks
+            offsets[tp] = OffsetAndMetadata(end, TimeProgress(clocks=clocks).encode() if clocks else "")
+    if offsets:
+        commit_offsets(cluster, application, offsets)
     for store in swap.sources:
         swap.manifest.changelogs.pop(store, None)
     signatures = {store: swap.manifest.stores[store].signature for store in swap.sources}

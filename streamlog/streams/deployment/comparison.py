@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, REBUILD, Finding, Kind
+from streamlog.streams.deployment.changes import StoreChange, compare_store
+from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, PUBLISH, REBUILD, Finding, Kind
 from streamlog.streams.deployment.manifest import InputPart, Manifest, Offsets, Recorded, StorePart
 from streamlog.streams.rows.topology import changelog_topic
 from streamlog.streams.tasks.store_signatures import UNFINISHED, difference
@@ -112,7 +113,51 @@ def next_manifest(parts: Parts, facts: Facts) -> Manifest:
             retired[name] = replace(store, retired_at=None)
     renames = {old: new for old, new in known.renames.items() if old not in parts.stores}
     changelogs = {name: known.changelogs[name] for name in retired.keys() & known.changelogs.keys()}
-    return Manifest(inputs, retired | parts.stores, parts.moves, renames, changelogs)
+    names = {topic.topic_id: name for name, topic in facts.topics.items()}
+    partials = {
+        topic_id: earlier
+        for topic_id, earlier in known.partials.items()
+        if topic_id in names
+        and any(
+            facts.committed.get(TopicPartition(names[topic_id], number), 0) < end
+            for number, end in enumerate(earlier[-1].ends)
+        )
+    }
+    return Manifest(inputs, retired | parts.stores, parts.moves, renames, changelogs, parts.outputs, partials)
+
+
+def store_changes(parts: Parts, facts: Facts) -> dict[str, StoreChange]:
+    """Compare each store that has a new definition, or only a new name, with its predecessor."""
+    known = known_manifest(parts, facts)
+    stored = {name: store for name, store in known.stores.items() if facts.has_changelog(name)}
+    removed = [name for name, store in stored.items() if name not in parts.stores and not store.is_retired]
+    changes: dict[str, StoreChange] = {}
+    renames: dict[str, str] = {}
+    for name, store in parts.stores.items():  # a store comes after those that it is computed from
+        if name in stored:
+            if stored[name].definition != store.definition and stored[name].signature != UNFINISHED:
+                changes[name] = compare_store(parts, name, name, stored[name], renames)
+            continue
+        candidates = [
+            change
+            for was in removed
+            if was not in renames
+            and name not in parts.table_topics
+            and stored[was].inputs == store.inputs
+            and len(facts.topics[changelog_topic(facts.application, was)].first_offsets)
+            == parts.partitions[name]
+            and not edited_steps(stored[was].code, store.code)
+            and (change := compare_store(parts, name, was, stored[was], renames)).is_safe
+            and (not change.removed or (store.is_generated and stored[was].is_generated))
+        ]
+        if len(candidates) == 1:
+            changes[name], renames[candidates[0].was] = candidates[0], name
+    return changes
+
+
+def edited_steps(before: Mapping[str, str], code: Mapping[str, str]) -> list[str]:
+    """Return the kinds of the steps whose digests differ."""
+    return sorted({label.partition(" ")[0] for label in before.keys() & code if before[label] != code[label]})
 
 
 def retire(store: StorePart, facts: Facts | None) -> StorePart:
@@ -149,6 +194,7 @@ def compare(parts: Parts, facts: Facts) -> list[Finding]:
     findings += _input_findings(parts, facts, known)
     findings += _position_findings(parts, facts, known)
     findings += _store_findings(parts, facts, known)
+    findings += _output_findings(parts, known)
     findings += _move_findings(parts, facts)
     if not any(finding.kind is Kind.PARTITIONS for finding in findings):
         findings += _partition_findings(parts, facts)
@@ -234,14 +280,18 @@ def _position_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[
 
 
 def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Finding]:
-    removed = {name: store for name, store in known.active.items() if name not in parts.stores}
+    changes = store_changes(parts, facts)
+    continued = {*parts.stores, *(change.was for change in changes.values())}
+    removed = {name: store for name, store in known.active.items() if name not in continued}
     orphans = sorted(
         name for name, store in removed.items() if store.is_generated and facts.has_changelog(name)
     )
     for name, store in parts.stores.items():
         before = known.stores.get(name)
         if before is not None and facts.has_changelog(name):
-            yield from _resumed_store(name, parts, before, facts)
+            yield from _resumed_store(name, parts, before, facts, changes.get(name))
+        elif name in changes:
+            yield _upgraded(name, changes[name])
         elif not facts.offsets_of(store.inputs) or name in parts.table_topics:
             continue  # there are no earlier records, or the table is loaded from its topic
         elif before is not None and not before.is_retired:
@@ -254,25 +304,56 @@ def _store_findings(parts: Parts, facts: Facts, known: Manifest) -> Iterator[Fin
             yield Finding(Kind.OVER_TABLE, name, problem, (REBUILD,))
         elif (successor := known.renames.get(name)) is not None:
             problem = f"store {name!r} would start empty, because {successor!r} has taken over its state"
-            was = successor if successor in known.stores and successor not in parts.stores else None
+            was = _predecessor(parts, known, name, [successor])
             yield Finding(Kind.RENAMED, name, problem, (REBUILD, ACCEPT), was=was)
         elif store.is_generated and orphans:
             problem = (
                 f"store {orphans[0]!r} is no longer used, and {name!r} would start empty. Both names are generated "
                 "from the program, so an edit has probably changed the name; give the store a name of your own"
             )
-            yield Finding(Kind.RENAMED, name, problem, (REBUILD, ACCEPT), was=orphans[0])
-        else:
             yield Finding(
-                Kind.ADDED, name, f"store {name!r} is new, and starts with the next records", is_safe=True
+                Kind.RENAMED, name, problem, (REBUILD, ACCEPT), was=_predecessor(parts, known, name, orphans)
             )
+        else:
+            problem = f"store {name!r} is new, and starts with the next records"
+            was = _predecessor(parts, known, name, [old for old in removed if facts.has_changelog(old)])
+            yield Finding(Kind.ADDED, name, problem, (REBUILD,), is_safe=True, was=was)
     for name in removed:
         yield Finding(
             Kind.REMOVED, name, f"store {name!r} is no longer used; its changelog is kept", is_safe=True
         )
 
 
-def _resumed_store(name: str, parts: Parts, before: StorePart, facts: Facts) -> Iterator[Finding]:
+def _predecessor(parts: Parts, known: Manifest, name: str, candidates: list[str]) -> str | None:
+    """Return the first unused store whose state a new one could take over."""
+    unused = [was for was in candidates if was in known.stores and was not in parts.stores]
+    changes = (compare_store(parts, name, was, known.stores[was], {}) for was in unused)
+    return next((change.was for change in changes if change.offers_accept), None)
+
+
+def _upgraded(name: str, change: StoreChange) -> Finding:
+    effects = [
+        f"store {name!r} keeps its state" + ("" if change.was == name else f" from the name {change.was!r}"),
+        *(f"{aggregate} is new, and starts empty" for aggregate in change.added),
+        *(f"the state of {aggregate} is deleted" for aggregate in change.removed),
+    ]
+    return Finding(Kind.UPGRADED, name, "; ".join(effects), (REBUILD,) if change.added else (), is_safe=True)
+
+
+def _output_findings(parts: Parts, known: Manifest) -> Iterator[Finding]:
+    for sink, output in parts.outputs.items():
+        before = known.outputs.get(sink)
+        if before is not None and before.store == output.store and edited_steps(before.code, output.code):
+            problem = (
+                f"a step between store {output.store!r} and {sink} has changed, but the output keeps the rows of "
+                "the earlier version until their keys are updated"
+            )
+            yield Finding(Kind.OUTDATED, output.store, problem, (PUBLISH,), is_safe=True)
+
+
+def _resumed_store(
+    name: str, parts: Parts, before: StorePart, facts: Facts, change: StoreChange | None
+) -> Iterator[Finding]:
     store = parts.stores[name]
     changelog, manifest = facts.topics[changelog_topic(facts.application, name)], facts.recorded.manifest
     topic_id, written = (manifest.changelogs if manifest else {}).get(name, (None, 0))
@@ -288,17 +369,19 @@ def _resumed_store(name: str, parts: Parts, before: StorePart, facts: Facts) -> 
             f"{needed}, so keys would be separated from their state"
         )
         yield Finding(Kind.PARTITIONS, name, problem, (FULL_RESET,))
-    elif before.definition != store.definition:
+    elif change is not None and not change.is_safe:
         old, new = (before.signature, store.signature)
-        change = (
+        how = (
             difference(old, new)
             if old != new
             else f"it had {before.arguments} where this one has {store.arguments}"
         )
-        remedies = (REBUILD, ACCEPT) if before.layout == store.layout else (REBUILD,)
-        yield Finding(
-            Kind.CHANGED, name, f"store {name!r} was computed by a different program: {change}", remedies
-        )
+        problem = f"store {name!r} was computed by a different program: {how}"
+        if change.offers_accept and change.added:
+            problem += f". If the state is kept, {', '.join(change.added)} starts empty"
+        is_stale = before.is_retired and before.retired_at != facts.offsets_of(store.inputs)
+        offers_accept = change.offers_accept and not (is_stale and parts.tables[name])
+        yield Finding(Kind.CHANGED, name, problem, (REBUILD, ACCEPT) if offers_accept else (REBUILD,))
     elif count := facts.undeleted.get(name):
         problem = (
             f"table {name!r} has {plural(count, 'row')} whose deletion compaction removed before it was read, "
@@ -309,6 +392,15 @@ def _resumed_store(name: str, parts: Parts, before: StorePart, facts: Facts) -> 
         problem = f"store {name!r} lacks the records that versions without it have read"
         is_coupled = parts.tables[name] or name in parts.table_topics
         yield Finding(Kind.STALE, name, problem, (REBUILD,) if is_coupled else (REBUILD, ACCEPT))
+    else:
+        if change is not None:
+            yield _upgraded(name, change)
+        if steps := edited_steps(before.code, store.code):
+            problem = (
+                f"the function of a step before store {name!r} has been edited ({', '.join(steps)}), so the store "
+                "mixes the results of two versions"
+            )
+            yield Finding(Kind.EDITED, name, problem, (PUBLISH, REBUILD), is_safe=True)
 
 
 def _partition_findings(parts: Parts, facts: Facts) -> Iterator[Finding]:

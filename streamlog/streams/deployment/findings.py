@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from streamlog.streams.program import Program
 
 REBUILD: Final = "rebuild"
+PUBLISH: Final = "publish"
 FULL_RESET: Final = "reset"
 ACCEPT: Final = "accept"
 
@@ -25,6 +26,9 @@ class Kind(str, Enum):
     ADDED = "store added"
     REMOVED = "store removed"
     RESTORED = "offsets restored"
+    UPGRADED = "store upgraded"
+    EDITED = "function edited"
+    OUTDATED = "output outdated"
     CHANGED = "store changed"
     RENAMED = "store renamed"
     OVER_TABLE = "store added over a table"
@@ -42,6 +46,10 @@ class Kind(str, Enum):
     OWNER = "topic of another application"
 
 
+_OF_STORES: Final = (
+    *(Kind.CHANGED, Kind.RENAMED, Kind.OVER_TABLE, Kind.STALE),
+    *(Kind.DELETED, Kind.UNFINISHED, Kind.SHARED, Kind.UNDELETED),
+)
 _EFFECTS: Final = {
     Kind.CHANGED: "keep the state as it is",
     Kind.RENAMED: "start it empty",
@@ -64,9 +72,10 @@ class Finding(msgspec.Struct, frozen=True):
         name: The store or topic that it is about, or the application.
         problem: A description.
         remedies: The calls that resolve it, any one of which is enough: `"rebuild"` is `app.reset(name)`,
-            `"reset"` is `app.reset()`, and `"accept"` is `app.accept(name)`.
+            `"publish"` is `app.reset(name, publish=True)`, `"reset"` is `app.reset()`, and `"accept"` is
+            `app.accept(name)`. A safe finding can have remedies too, and is then logged as a warning.
         is_safe: Whether the application can run regardless.
-        was: For a store whose generated name has changed, the probable previous name.
+        was: For a store whose name has changed, the probable previous name.
     """
 
     kind: Kind
@@ -77,9 +86,19 @@ class Finding(msgspec.Struct, frozen=True):
     was: str | None = None
 
     def __str__(self) -> str:
+        return "\n    ".join([self.problem, *self.advice])
+
+    @property
+    def advice(self) -> list[str]:
+        """A sentence for each remedy, with its call and its command."""
         name, word = self.name, quote(self.name)
         advice = {
             REBUILD: ("rebuild it from its inputs", f"reset({name!r})", f"reset PROGRAM --store {word}"),
+            PUBLISH: (
+                "rebuild it and correct its outputs",
+                f"reset({name!r}, publish=True)",
+                f"reset PROGRAM --store {word} --publish",
+            ),
             FULL_RESET: ("recompute everything and write all output again", "reset()", "reset PROGRAM"),
             ACCEPT: (_EFFECTS.get(self.kind, ""), f"accept({name!r})", f"accept PROGRAM {word}"),
         }
@@ -90,11 +109,9 @@ class Finding(msgspec.Struct, frozen=True):
                 f"accept PROGRAM {word} --was {quote(self.was)}",
             )
             options.insert(0, ("keep the state", call, command))
-        lines = [
-            f"    To {effect}: app.{call}, or streamlog streams {command}"
-            for effect, call, command in options
+        return [
+            f"To {effect}: app.{call}, or streamlog streams {command}" for effect, call, command in options
         ]
-        return "\n".join([self.problem, *lines])
 
 
 class Plan(msgspec.Struct, frozen=True):
@@ -115,12 +132,15 @@ class Plan(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         verdict = "can run" if self.can_run else "refuses to run"
-        lines = [f"  {'safe' if finding.is_safe else 'refused'}: {finding}" for finding in self.findings]
+        lines = [
+            f"  {'refused' if not finding.is_safe else 'warning' if finding.remedies else 'safe'}: {finding}"
+            for finding in self.findings
+        ]
         return "\n".join([f"application {self.application!r} {verdict}{':' if lines else ''}", *lines])
 
 
 def refusal(program: Program, findings: Iterable[Finding]) -> TopologyChangedError:
     """Return the error for the findings that keep a program from running."""
     refused = tuple(finding for finding in findings if not finding.is_safe)
-    store = next((finding.name for finding in refused if REBUILD in finding.remedies), None)
+    store = next((finding.name for finding in refused if finding.kind in _OF_STORES), None)
     return TopologyChangedError(program.hooks.explain_refusal(Plan(program.name, refused)), store=store)

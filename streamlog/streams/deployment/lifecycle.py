@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
@@ -10,8 +10,14 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.record import TopicPartition
-from streamlog.streams.deployment.comparison import Facts, compare, is_same_version, next_manifest
-from streamlog.streams.deployment.findings import Finding, Kind, Plan, refusal
+from streamlog.streams.deployment.comparison import (
+    Facts,
+    compare,
+    is_same_version,
+    next_manifest,
+    store_changes,
+)
+from streamlog.streams.deployment.findings import FULL_RESET, PUBLISH, REBUILD, Finding, Kind, Plan, refusal
 from streamlog.streams.deployment.manifest import (
     GROWN,
     MANIFEST,
@@ -21,15 +27,24 @@ from streamlog.streams.deployment.manifest import (
     write_recorded,
 )
 from streamlog.streams.deployment.parts import Parts, parts_of
+from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import survey
-from streamlog.streams.rows.topology import changelog_topic
+from streamlog.streams.deployment.upgrade import upgrade
+from streamlog.streams.rows.topology import changelog_topic, upstream_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
     from streamlog.streams.rows.topology import Subtopology
+
+_WARNINGS: Final = {
+    Kind.ADDED: "store-starts-empty",
+    Kind.UPGRADED: "aggregate-starts-empty",
+    Kind.EDITED: "function-edited",
+    Kind.OUTDATED: "output-keeps-old-rows",
+}
 
 
 class Deployment:
@@ -48,7 +63,23 @@ class Deployment:
         findings = compare(self.parts, self.facts)
         if self._program.hooks.accepts_gaps:
             findings = [replace(each, is_safe=True) if each.kind is Kind.GAP else each for each in findings]
-        return Plan(self._name, tuple(findings))
+        return Plan(self._name, tuple(map(self._with_possible_remedies, findings)))
+
+    def obstacle(self, stores: Iterable[str]) -> Obstacle | None:
+        """Return the reason why some stores cannot be rebuilt, if there is one."""
+        names = {name for store in stores for name in rebuilt_together(self.parts, store)}
+        nodes = upstream_of(self._program.topology.stores[name][1] for name in names)
+        return find_obstacle(self._program, self._cluster, self.parts, self.facts, nodes)
+
+    def _with_possible_remedies(self, finding: Finding) -> Finding:
+        """Replace the offer of a rebuild that would be refused by the reason."""
+        others = tuple(remedy for remedy in finding.remedies if remedy not in (REBUILD, PUBLISH))
+        if others == finding.remedies or self.facts.recorded.swap is not None or self.parts.is_sql:
+            return finding
+        if (obstacle := self.obstacle([finding.name])) is None:
+            return finding
+        problem = f"{finding.problem}. It cannot be rebuilt, because {obstacle.reason}. {obstacle.advice}"
+        return replace(finding, problem=problem, remedies=others or (FULL_RESET,))
 
     def check(self) -> None:
         """Raise TopologyChangedError unless the program can run. Restore its offsets if they are missing."""
@@ -56,10 +87,17 @@ class Deployment:
         if not plan.can_run:
             raise refusal(self._program, plan.findings)
         for finding in plan.findings:
-            if finding.kind is Kind.ADDED and self.facts.recorded.manifest is None:
-                message = f"it has run before without stores, or its internal topics were deleted: {finding.problem}"
+            if finding.remedies and finding.kind in _WARNINGS:
+                message = finding.problem
+                if finding.kind is Kind.ADDED and self.facts.recorded.manifest is None:
+                    message = (
+                        f"it has run before without stores, or its internal topics were deleted: {message}"
+                    )
                 subject = f"{self._program.subject}, store {finding.name!r}"
-                pitfalls.warn("store-starts-empty", subject, message, count=0)
+                remedy = (
+                    "Run REBUILD to include earlier input" if self.parts.is_sql else ". ".join(finding.advice)
+                )
+                pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()
                 pitfalls.warn("application-offsets-restored", self._program.subject, finding.problem, count=0)
@@ -93,6 +131,24 @@ class Deployment:
         for name in self.parts.stores:
             changelog = self._cluster.topic(changelog_topic(self._name, name))
             manifest.changelogs[name] = changelog.topic_id, len(changelog)
+        changes = {
+            name: change for name, change in store_changes(self.parts, self.facts).items() if change.is_safe
+        }
+        if changes:
+            upgrade(self._program, self._cluster, self.parts, changes, manifest)
+            recorded = read_recorded(self._cluster, self._name)
+            assert recorded.manifest is not None
+            renamed = {change.was for change in changes.values()} - changes.keys()
+            stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
+            manifest = replace(manifest, stores=stores, partials=recorded.manifest.partials)
+        for name, topic in self.parts.partial_moves.items():
+            earlier = (
+                manifest.partials.get(self._cluster.topic(topic).topic_id, []) if manifest.partials else []
+            )
+            self._program.aggregates[name].earlier_partials = {
+                TopicPartition(topic, number): [(each.ends[number], each.rearrangement) for each in earlier]
+                for number in range(len(earlier[0].ends) if earlier else 0)
+            }
         entries: dict[str, object] = {} if manifest == recorded.manifest else {MANIFEST: manifest}
         for name, store in self.parts.stores.items():
             if recorded.signatures.get(name) != store.signature:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 from streamlog.streams.tasks.store_signatures import note_meanings, stored_entries
 
 if TYPE_CHECKING:
@@ -59,10 +60,28 @@ class StorePart(msgspec.Struct, frozen=True, omit_defaults=True):
     is_retired: bool = False
     retired_at: Offsets | None = None
     """The committed offsets of `inputs` when it left the program, or None if it cannot resume."""
+    code: dict[str, str] = {}
+    """The digest of each function that it is computed with."""
 
     @property
     def definition(self) -> tuple[str, str]:
         return self.signature, self.arguments
+
+
+class EarlierPartials(msgspec.Struct, frozen=True):
+    """The records that waited in a repartition topic when the aggregates after it changed."""
+
+    ends: list[int]
+    """The offset after them in each partition."""
+    rearrangement: Rearrangement
+
+
+class OutputPart(msgspec.Struct, frozen=True):
+    """An output that holds the rows of a table."""
+
+    store: str
+    code: dict[str, str]
+    """Digests of the steps and functions between the store and the output."""
 
 
 class Manifest(msgspec.Struct, frozen=True):
@@ -76,6 +95,9 @@ class Manifest(msgspec.Struct, frozen=True):
     """For each store that no longer exists, the one that has taken over its state."""
     changelogs: dict[str, tuple[str, int]] = {}
     """The topic ID and partition count of each store's changelog when the application last started with it."""
+    outputs: dict[str, OutputPart] = {}
+    partials: dict[str, list[EarlierPartials]] = {}
+    """By topic ID, the oldest first."""
 
     @property
     def active(self) -> dict[str, StorePart]:
@@ -100,6 +122,8 @@ class Swap(msgspec.Struct, frozen=True):
     manifest: Manifest
     skipped: Offsets = {}
     """The offsets to commit for repartition topics, whose waiting records the new changelogs include."""
+    progress: list[tuple[str, int, int, str]] = []
+    """The topic, partition, offset and metadata of further commits, which move stream times."""
 
 
 class Recorded(NamedTuple):

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
+from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, NamedTuple
 
-from streamlog.streams.deployment.manifest import StorePart
+from streamlog.streams.deployment.code_digests import checksum, digest_of
+from streamlog.streams.deployment.manifest import OutputPart, StorePart
+from streamlog.streams.rows.expressions import ColumnFunction
 from streamlog.streams.rows.topology import (
     OLDS,
     Node,
@@ -34,6 +39,13 @@ class Parts(NamedTuple):
         mirrored: The same for all stores that have the keys of a table's topic, including those of SQL.
         keyed: The inputs whose partitioning decides which task holds the state of a key.
         shared: The stores after each repartition topic that several steps wrote to in earlier releases.
+        outputs: The sinks that write the rows of a table.
+        sources: For each store, the topics that its task reads.
+        own_arguments: For each store, the arguments of its own step.
+        widths: For each aggregation, the number of its aggregates.
+        retracting: The aggregations of tables.
+        partial_moves: The repartition topic of each aggregation that has one.
+        is_sql: See `Hooks`.
     """
 
     inputs: frozenset[str]
@@ -46,6 +58,13 @@ class Parts(NamedTuple):
     mirrored: dict[str, str]
     keyed: frozenset[str]
     shared: dict[str, list[str]]
+    outputs: dict[str, OutputPart]
+    sources: dict[str, frozenset[str]]
+    own_arguments: dict[str, str]
+    widths: dict[str, int]
+    retracting: frozenset[str]
+    partial_moves: dict[str, str]
+    is_sql: bool
 
     @property
     def has_state(self) -> bool:
@@ -65,6 +84,7 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
             name.startswith(tuple(topology.generated_names)),
             tuple(sorted(topics_of(reached([node], lambda step: step.time_parents)))),
             tuple(sorted(step.store.name for step in upstream_of(node.parents) if step.store is not None)),
+            code=_code(program, _steps_before(node, lambda step: True)),
         )
         for name, (spec, node) in logged.items()
     }
@@ -89,6 +109,20 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
             for move, topic in sends.items()
             if move.namesakes
         },
+        outputs=_outputs(program, stores),
+        sources={
+            node.store.name: frozenset(plan.sources) for plan in plans for node in plan.nodes if node.store
+        },
+        own_arguments={name: node.arguments for name, (_, node) in logged.items()},
+        widths={name: len(aggregates.parts) for name, aggregates in program.aggregates.items()},
+        retracting=frozenset(name for name, aggregates in program.aggregates.items() if aggregates.is_table),
+        partial_moves={
+            name: topic
+            for name in program.aggregates
+            for move, topic in sends.items()
+            if move in topology.stores[name][1].parents
+        },
+        is_sql=program.hooks.is_sql,
     )
 
 
@@ -111,10 +145,55 @@ def _arguments(last: Node, nodes: list[Node]) -> str:
     return "; ".join(sorted(node.arguments for node in nodes if node in before and node.arguments))
 
 
-def definitions_of(program: Program) -> dict[str, tuple[str, str]]:
-    """Return what the check before a start compares for each store that has a changelog."""
-    topology = program.topology
-    return {
-        name: (signature, _arguments(topology.stores[name][1], topology.nodes))
-        for name, signature in meanings_of(program).items()
-    }
+def _steps_before(node: Node, is_included: Callable[[Node], bool]) -> list[Node]:
+    """Return a step and those before it, in an order that does not depend on the order of their declarations."""
+    steps: dict[Node, None] = {}
+    left = [node]
+    while left:
+        step = left.pop()
+        if step not in steps and is_included(step):
+            steps[step] = None
+            left += step.parents
+    return list(steps)
+
+
+def _code(program: Program, steps: list[Node]) -> dict[str, str]:
+    """Return the digest of each function of some steps, under a name that other aggregates do not affect."""
+    digests = {}
+    counts: Counter[str] = Counter()
+    for step in () if program.hooks.is_sql else steps:
+        counts[step.kind] += 1
+        aggregates = program.aggregates.get(step.store.name) if step.store else None
+        for number, function in enumerate(() if step.kind == "peek" else step.functions):
+            label = aggregates.names[number] if aggregates and aggregates.names else number
+            if digest := digest_of(function):
+                digests[f"{step.kind} {counts[step.kind]} {label}"] = digest
+    return digests
+
+
+def tables_written_by(sink: Node) -> list[str]:
+    """Return the stores whose rows a sink writes, or none if any of its records are events."""
+    steps = reached([sink], lambda step: () if step.store else step.time_parents)
+    origins = [step for step in steps if step.store or not step.parents]
+    names = sorted(step.store.name for step in origins if step.store and step.is_table)
+    return names if sink.kind == "to" and len(names) == len(origins) else []
+
+
+def _outputs(program: Program, stores: Collection[str]) -> dict[str, OutputPart]:
+    outputs: dict[str, list[OutputPart]] = {}
+    for sink in (node for node in program.topology.nodes if node.kind == "to" and not program.hooks.is_sql):
+        if tables := [name for name in tables_written_by(sink) if name in stores]:
+            steps = _steps_before(sink, lambda step: step.store is None)
+            steps = [step for step in steps if step.is_table and step.kind != "final"]
+            text = " ".join(f"{step.kind}({_expressions(step)})" for step in steps)
+            part = OutputPart(tables[0], {"steps": checksum(text), **_code(program, steps)})
+            outputs.setdefault(repr(sink), []).append(part)
+    # Several sinks for one topic cannot be told apart.
+    return {name: some[0] for name, some in outputs.items() if len(some) == 1}
+
+
+def _expressions(step: Node) -> str:
+    columns = [function for function in step.functions if isinstance(function, ColumnFunction)]
+    return re.sub(
+        " at 0x[0-9a-f]+", "", ", ".join(column.stable_name for column in columns if column.is_pure)
+    )

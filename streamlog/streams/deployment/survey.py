@@ -9,6 +9,7 @@ from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.errors import AuthorizationError
 from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.streams.deployment.changes import is_same_move
 from streamlog.streams.deployment.comparison import Facts, TopicFacts
 from streamlog.streams.deployment.manifest import read_recorded
 from streamlog.streams.rows.topology import changelog_topic, stores_topic
@@ -55,7 +56,8 @@ def survey(cluster: Cluster, application: str, parts: Parts) -> Facts:
     changed = [
         topic
         for topic, definition in moves.items()
-        if topic in existing and (topic not in parts.moves or definition not in ("", parts.moves[topic]))
+        if topic in existing
+        and (topic not in parts.moves or (definition and not is_same_move(parts, topic, definition)))
     ]
     retired = manifest.stores.keys() - manifest.active.keys() if manifest else set()
     return Facts(

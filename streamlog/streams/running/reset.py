@@ -3,6 +3,7 @@
     app.reset()          deletes offsets, state and repartition topics; the next run reads from the beginning
     app.reset("store")   runs the steps that lead to the store again, under another application name and
                          without output, up to the application's committed offsets
+    publish=True         also corrects the outputs that hold the rebuilt tables; see `deployment/publishing.py`
 
 A rebuild includes every store that must agree with the named one: those after it, and the tables whose changes
 they follow. It checks first that the input is complete, and replaces the old changelogs only at its end.
@@ -10,14 +11,13 @@ they follow. It checks first that the input is complete, and replaces the old ch
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from copy import copy
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.errors import (
     ConfigError,
     GroupIdNotFoundError,
@@ -25,10 +25,10 @@ from streamlog.errors import (
     TopologyChangedError,
     UnknownTopicOrPartitionError,
 )
-from streamlog.record import TopicPartition
+from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
-from streamlog.streams.deployment.comparison import known_manifest, retire
+from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
 from streamlog.streams.deployment.lifecycle import Deployment
 from streamlog.streams.deployment.manifest import (
@@ -40,12 +40,14 @@ from streamlog.streams.deployment.manifest import (
     read_recorded,
     write_recorded,
 )
-from streamlog.streams.deployment.parts import Parts
+from streamlog.streams.deployment.parts import tables_written_by
+from streamlog.streams.deployment.publishing import Publication, result_keys
+from streamlog.streams.deployment.replay_limits import find_obstacle, rebuilt_together
 from streamlog.streams.deployment.survey import count_records, other_owners, repartition_topics
+from streamlog.streams.deployment.upgrade import stream_times
 from streamlog.streams.rows.topology import (
-    CLOCK,
-    EVERY,
     Node,
+    Operate,
     RepartitionNode,
     Subtopology,
     Topology,
@@ -63,13 +65,17 @@ from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import run
 from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.running.run_state import RunState
-from streamlog.streams.running.topics import all_partitions
+from streamlog.streams.running.topics import all_partitions, make_computed_outputs
 from streamlog.streams.tasks.checkpoint import Checkpoints
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.program import Program
+    from streamlog.streams.tasks.task import Task
+
+_REBUILD: Final = "-__rebuild"
+"""The suffix of the application name under which a rebuild runs. Its group and topics are deleted."""
 
 
 def _check_stopped(program: Program, action: str) -> None:
@@ -80,10 +86,10 @@ def _check_stopped(program: Program, action: str) -> None:
 def accept_finding(program: Program, name: str, was: str | None) -> None:
     """Implement `app.accept`."""
     _check_stopped(program, "accept a change")
-    accept(program.cluster, deployment_of(program, program.cluster), name, was)
+    accept(program, deployment_of(program, program.cluster), name, was)
 
 
-def reset(program: Program, store: str | None) -> None:
+def reset(program: Program, store: str | None, publish: bool = False) -> None:
     """Implement `app.reset()` and `app.reset("store")`."""
     cluster = program.cluster
     _check_stopped(program, "reset it")
@@ -94,7 +100,11 @@ def reset(program: Program, store: str | None) -> None:
     if (swap := read_recorded(cluster, program.name).swap) is not None:
         finish_swap(cluster, program.name, swap)
         signature = meanings_of(program).get(store)
-        if store in swap.sources and signature in (None, swap.manifest.stores[store].signature):
+        if (
+            not publish
+            and store in swap.sources
+            and signature in (None, swap.manifest.stores[store].signature)
+        ):
             return
     if store not in meanings_of(program):
         known = ", ".join(sorted(meanings_of(program))) or "none"
@@ -104,7 +114,7 @@ def reset(program: Program, store: str | None) -> None:
             value=store,
             allowed=known,
         )
-    _rebuild(program, cluster, store)
+    rebuild(program, [store], publish=publish)
 
 
 def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
@@ -122,46 +132,101 @@ def _reset_all(program: Program, cluster: Cluster, grown: list[str]) -> None:
     checkpoints.close()
 
 
-def _rebuild(program: Program, cluster: Cluster, store: str) -> None:
+def rebuild(
+    program: Program, stores: Sequence[str], *, publish: bool = False, is_alone: bool = False
+) -> None:
+    """Rebuild stores of an application that is not running.
+
+    Args:
+        publish: Whether to correct the outputs. A SQL query has only one, and needs no store for this.
+        is_alone: Whether the stores after the named ones are known to stay right.
+    """
+    cluster, subject = program.cluster, f"store {stores[0]!r}" if stores else program.subject
     deployment = deployment_of(program, cluster)
     blocking = (Kind.OWNER, Kind.PARTITIONS, Kind.POSITION, Kind.RECREATED)
     if findings := tuple(finding for finding in deployment.plan().findings if finding.kind in blocking):
         raise refusal(program, findings)
     deployment.restore_offsets()
-    committed, manifest = deployment.facts.committed, known_manifest(deployment.parts, deployment.facts)
-    names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, store)
+    parts, facts = deployment.parts, deployment.facts
+    committed, manifest = facts.committed, known_manifest(parts, facts)
+    names, joined = _rebuilt_with_new_inputs(program, deployment, manifest, stores)
+    names = sorted(stores) if is_alone else names
     ends = _end_offsets(cluster, joined)
     lasts = [program.topology.stores[name][1] for name in names]
-    _check_replayable(program, deployment, manifest, store, upstream_of(lasts))
+    sinks = [
+        node
+        for node in program.topology.nodes
+        if publish and node.kind == "to" and (parts.is_sql or set(tables_written_by(node)) & set(names))
+    ]
+    if obstacle := find_obstacle(program, cluster, parts, facts, upstream_of([*lasts, *sinks])):
+        message = f"cannot rebuild {subject}, because {obstacle.reason}. {obstacle.advice}"
+        raise TopologyChangedError(message, store=stores[0] if stores else None)
     again = copy(program)
-    again.name, again.run = f"{program.name}-reset", RunState()
-    if read_recorded(cluster, again.name).manifest is not None:
-        raise IllegalStateError(f"a rebuild needs the name {again.name!r}, which another application has")
+    again.name, again.run = program.name + _REBUILD, RunState()
     copartitioning = Copartitioning(program, cluster)
     copartitioning.share_with(again.name)
-    part = PartialTopology(program, cluster, lasts)
+    part = PartialTopology(program, cluster, [*lasts, *sinks])
     skipped = _pending_repartitioned(program, cluster, part, lasts, committed)
     for tp, end in ends.items():
         skipped.setdefault(tp.topic, {})[tp.partition] = end
     again.topology, again.outputs = part, {}
     if program.options.dead_letters is not None:
         again.options = msgspec.structs.replace(program.options, on_error="skip", dead_letters=None)
+    # Published results are those of the new version. Otherwise it must continue where the old one has emitted.
+    graces = {
+        name: change
+        for name, change in store_changes(parts, facts).items()
+        if name in names and change.grace_ms and not sinks
+    }
     _delete(again, cluster, part.stores)  # left over from an interrupted reset
-    with _without_peeks(part):
+    publication = Publication()
+    opens = {
+        node: _open_nothing for node in part.nodes if node.kind == "peek"
+    }  # their effects must not repeat
+    with (
+        _opened_by(opens | {sink: publication.collecting(sink) for sink in sinks}),
+        _keeping_longer(program, {name: -change.grace_ms for name, change in graces.items()}),
+    ):
         again.run.engine = engine = ReplayEngine(again, cluster, {**committed, **ends}, copartitioning)
         run(again, stop_at_end=True)
     if engine.stopping:
-        raise KeyboardInterrupt(f"the rebuild of store {store!r} was stopped, and has changed nothing")
-    _check_stopped(program, "reset it")
-    if cluster.consumer_group(program.name).offsets() != committed:
-        raise IllegalStateError(f"application {program.name!r} ran during the rebuild; reset {store!r} again")
-    sources = {name: changelog_topic(again.name, name) for name in names}
-    swap_changelogs(cluster, program.name, Swap(sources, _with_rebuilt(manifest, deployment, names), skipped))
+        raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
+    _check_unchanged(program, committed)
+    if sinks:
+        _publish(program, publication, sinks, part, engine.plans)
+        manifest.outputs.update(
+            (name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks)
+        )
+    offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+    for name, change in graces.items():
+        stream_times(program, cluster, parts, name, change, offsets)
+    if sources := {name: changelog_topic(again.name, name) for name in names}:
+        progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
+        swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
+        swap_changelogs(cluster, program.name, swap)
     _delete(again, cluster, part.stores)
 
 
+def _check_unchanged(program: Program, committed: Mapping[TopicPartition, int]) -> None:
+    _check_stopped(program, "reset it")
+    if program.cluster.consumer_group(program.name).offsets() != committed:
+        raise IllegalStateError(f"application {program.name!r} ran during the rebuild; repeat the rebuild")
+
+
+def _publish(
+    program: Program, publication: Publication, sinks: list[Node], part: Topology, plans: list[Subtopology]
+) -> None:
+    """Write the results of a rebuild. Only a query owns its output, so that it may delete any other key."""
+    cluster = program.cluster
+    make_computed_outputs(program, cluster, plans, set(publication.results))
+    deletable = None if program.hooks.is_sql else result_keys(cluster, program.name, part.stores)
+    named = {topic for topic in program.outputs for sink in sinks if sink.detail == repr(topic)}
+    for topic in sorted({*publication.results, *named}.intersection(cluster.topics)):
+        publication.write(cluster, topic, deletable)
+
+
 def _rebuilt_with_new_inputs(
-    program: Program, deployment: Deployment, manifest: Manifest, store: str
+    program: Program, deployment: Deployment, manifest: Manifest, first_names: Iterable[str]
 ) -> tuple[list[str], set[str]]:
     """Return the stores to rebuild, and the new inputs that they join with records that were read before.
 
@@ -169,9 +234,9 @@ def _rebuilt_with_new_inputs(
     """
     parts, stores = deployment.parts, program.topology.stores
     new = parts.inputs - manifest.inputs.keys() if deployment.facts.committed else set()
-    names = {store}
+    names = set(first_names)
     while True:
-        names = {name for first in names for name in _rebuilt_together(parts, first)}
+        names = {name for first in names for name in rebuilt_together(parts, first)}
         joins = [node for node in upstream_of(stores[name][1] for name in names) if node.meets]
         joined = set(topics_of(upstream_of(joins))) & new
         readers = {name for name in parts.stores if joined.intersection(parts.stores[name].inputs)}
@@ -187,18 +252,6 @@ def _end_offsets(cluster: Cluster, topics: set[str]) -> dict[TopicPartition, int
         return reader.end_offsets(all_partitions(cluster, topics))
 
 
-def _rebuilt_together(parts: Parts, store: str) -> list[str]:
-    """Return a store, the stores after it, and the tables that they follow, transitively."""
-    names, left = {store}, [store]
-    while left:
-        name = left.pop()
-        later = [other for other, part in parts.stores.items() if name in part.upstream]
-        new = parts.stores.keys() & {*later, *parts.tables[name]} - names
-        names |= new
-        left += new
-    return sorted(names)
-
-
 def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) -> Manifest:
     """Return the manifest after a rebuild. Stores of other versions that follow a rebuilt one cannot resume."""
     parts, facts = deployment.parts, deployment.facts
@@ -212,93 +265,35 @@ def _with_rebuilt(manifest: Manifest, deployment: Deployment, names: list[str]) 
     )
 
 
-def _check_replayable(
-    program: Program, deployment: Deployment, manifest: Manifest, store: str, nodes: set[Node]
-) -> None:
-    """Raise TopologyChangedError if running some steps again would not give what they have computed so far."""
-
-    def refuse(reason: str, advice: str) -> TopologyChangedError:
-        return TopologyChangedError(
-            f"cannot rebuild store {store!r}, because {reason}. {advice}", store=store
-        )
-
-    for node in program.topology.nodes:
-        changes_state = node.kind == EVERY and not nodes.isdisjoint(node.parents)
-        if changes_state or (node in nodes and (node.kind in (EVERY, CLOCK) or node.idle_ms)):
-            raise refuse(
-                f"the effects of {node!r} cannot be repeated",
-                f"Keep its state with app.accept({store!r}), give it another name, or start over with app.reset()",
-            )
-    for source in (node for node in program.topology.nodes if node in nodes and node.topic is not None):
-        topic = str(source.topic)
-        known, firsts = manifest.inputs.get(topic), deployment.facts.topics[topic].first_offsets
-        if known is None or (known.is_complete and not deployment.facts.offsets_of((topic,))):
-            continue
-        advice = (
-            f"To rebuild it from the remaining records, first call app.accept({topic!r}) (streamlog streams accept "
-            f"PROGRAM {topic})"
-        )
-        if not known.is_complete or known.topic_id != deployment.facts.topics[topic].topic_id:
-            raise refuse(f"it has results from records that {topic!r} no longer has", advice)
-        if deleted := sum(
-            max(0, first - known.first_offsets.get(number, 0)) for number, first in enumerate(firsts)
-        ):
-            raise refuse(f"up to {deleted:,} of the records of {topic!r} have been deleted", advice)
-        if (
-            not known.may_be_compacted
-            and _needs_history(source, nodes, deployment.parts)
-            and _has_holes(program.cluster, topic)
-        ):
-            raise refuse(
-                f"compaction may have removed records of {topic!r} that it was computed from", advice
-            )
-
-
-def _has_holes(cluster: Cluster, topic: str) -> bool:
-    """Return whether a compacted topic has offsets without records. Transactions also leave such offsets."""
-    if "compact" not in readable_config(cluster, topic).get("cleanup.policy", ""):
-        return False
-    offsets = sum(partition.high_watermark - partition.log_start_offset for partition in cluster.topic(topic))
-    return count_records(cluster, topic, {}) < offsets
-
-
-def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:
-    """Return whether a store needs more of an input than the latest record of each key.
-
-    That is so for a stream, and for a table that is looked up by a stream or read as a stream of its changes.
-    """
-    children = children_of(nodes)
-    later = reached([source], children.__getitem__)
-    tables = {node.store.name for node in later if node.store and node.is_table}
-    return not _only_tables(source, children) or any(
-        node.store.name in parts.stores
-        and tables.intersection(parts.stores[node.store.name].upstream)
-        and tables.isdisjoint(parts.tables[node.store.name])
-        for node in later
-        if node.store
-    )
-
-
-def _only_tables(node: Node, children: Mapping[Node, list[Node]]) -> bool:
-    """Return whether a node's records lead only to tables, which need just the latest record of each key."""
-    return all(
-        child.kind in ("table", "to_table")
-        or (isinstance(child, RepartitionNode) and _only_tables(child, children))
-        for child in children[node]
-    )
+def _open_nothing(task: Task) -> Operate:
+    return handed_on
 
 
 @contextmanager
-def _without_peeks(topology: Topology) -> Iterator[None]:
-    """Keep `peek` from repeating its side effects."""
-    peeks = {node: node.open for node in topology.nodes if node.kind == "peek"}
+def _opened_by(opens: Mapping[Node, Callable[[Task], Operate]]) -> Iterator[None]:
+    """Replace the operators of some steps."""
+    originals = {node: node.open for node in opens}
     try:
-        for node in peeks:
-            node.open = lambda task: handed_on
+        for node, open in opens.items():
+            node.open = open
         yield
     finally:
-        for node, open in peeks.items():
+        for node, open in originals.items():
             node.open = open
+
+
+@contextmanager
+def _keeping_longer(program: Program, extra_ms: Mapping[str, int]) -> Iterator[None]:
+    """Extend the retention of stores, so that they keep the windows whose results are still to be emitted."""
+    specs = {program.topology.stores[name][0]: ms for name, ms in extra_ms.items() if ms > 0}
+    extended = {spec.windows: ms for spec, ms in specs.items() if spec.windows is not None}
+    try:
+        for windows, ms in extended.items():
+            windows.keep_ms += ms
+        yield
+    finally:
+        for windows, ms in extended.items():
+            windows.keep_ms -= ms
 
 
 class PartialTopology(Topology):
@@ -319,7 +314,7 @@ class PartialTopology(Topology):
         for name in self._whole.move_names:
             topic = repartition_topic(program.name, name)
             if topic in topics:
-                self._partitions[repartition_topic(f"{program.name}-reset", name)] = len(cluster.topic(topic))
+                self._partitions[repartition_topic(program.name + _REBUILD, name)] = len(cluster.topic(topic))
 
     def plan(self, application: str, partitions_of: Mapping[str, int]) -> list[Subtopology]:
         plans: list[Subtopology] = []
@@ -347,6 +342,7 @@ class ReplayEngine(Engine):
         for task in self.tasks.values():
             moves = set(task.plan.sends.values())
             task.sends = [send for send in task.sends if send.topic in moves]
+        self.faults.letters.clear()
         super()._send(producer)
 
 

@@ -31,6 +31,7 @@ from streamlog.streams.steps.aggregates.composite import Aggregates, Columns
 from streamlog.streams.tasks.task import OutputRecords
 
 if TYPE_CHECKING:
+    from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
     from streamlog.streams.tasks.task import Task
 
 Read = tuple[bytes | None, bytes | None, int]
@@ -165,10 +166,18 @@ def receive_partials(aggregates: Aggregates, task: Task) -> Operate:
     """Return a function that reads the records of a repartition topic as Singles."""
     unpacked = partial_codec.PartialCodec(aggregates).unpacked
 
+    def conversions(order: int) -> list[Rearrangement]:
+        tp, offset = task.origin(order)
+        earlier = aggregates.earlier_partials.get(tp, ())
+        return [convert for end, convert in earlier if offset < end]
+
     def receive(rows: RowBatch) -> list[RowPartial]:
         encoded: list[Any] = rows.encoded or []
         starts, added, removed, reads = zip(*map(_decode, encoded), strict=True)
-        if aggregates.sent_typed or msgspec.msgpack.Ext in set(map(type, chain(added, removed))):
+        if aggregates.earlier_partials and any(conversions(order) for order in task.origin.lowest_offsets()):
+            each = list(map(conversions, rows.order))
+            added, removed = tuple(map(unpacked, added, each)), tuple(map(unpacked, removed, each))
+        elif aggregates.sent_typed or msgspec.msgpack.Ext in set(map(type, chain(added, removed))):
             added, removed = tuple(map(unpacked, added)), tuple(map(unpacked, removed))
         keys = [key or b"" for key in rows.keys]
         return list(map(RowPartial, keys, rows.timestamps, rows.order, starts, added, removed, reads))

@@ -54,10 +54,9 @@ def final(
             closed = ClosingByKey(store, windows, aggregates)
         else:
             closed = ClosingWindows(store, windows, aggregates, at_end)
+        time = task.track_time(spec.name, store, parent)
         if idle_ms is not None:
-            task.track_time(spec.name, store, parent).closers.append(
-                IdleCloseRule(idle_ms, closed.last_close_ms)
-            )
+            time.closers.append(IdleCloseRule(idle_ms, closed.last_close_ms))
 
         def operate(rows: RowBatch | None) -> RowBatch | None:
             store.catch_up()

@@ -60,6 +60,12 @@ class BatchOrigin:
                 return TopicPartition(columns.topic, columns.partition), columns.offsets[index]
         raise AssertionError(f"no record has position {place}")
 
+    def lowest_offsets(self) -> list[int]:
+        """Return the position of the record with the lowest offset in each partition."""
+        return [
+            order[columns.offsets.index(min(columns.offsets))] for columns, order, *_ in self._parts if order
+        ]
+
     def records(self, places: Sequence[int]) -> RecordLocations:
         """Return the records at many positions. Raise KeyError if a position has no record."""
         for columns, order, *_ in self._parts if places else ():

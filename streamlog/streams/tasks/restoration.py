@@ -56,7 +56,7 @@ def restore(
         before = folds.get(node.store.name)
         fold = folds[node.store.name] = before or LoggedStore(node.store, task.store(node.store), place)
         if topic is None:
-            _await_end(cluster, place)
+            await_end(cluster, place)
         until = None if topic is None else committed(place)
         _read_log(program, cluster, fold, consumer, checkpoints if before is None else None, until)
         source = node.parents[0].topic if node.store.table_topic and topic is None else None
@@ -114,7 +114,7 @@ def _read_log(
         pitfalls.warn("table-rows-undecodable", f"{program.subject}, partition {place}", message, count=0)
 
 
-def _await_end(cluster: Cluster, place: TopicPartition) -> None:
+def await_end(cluster: Cluster, place: TopicPartition) -> None:
     """Wait until no transaction is open before the current end of a changelog.
 
     The last transaction of the task's previous owner can be committed, and its offsets can be visible, before

@@ -2,8 +2,8 @@
 
     <application>-stores     store name -> signature, such as "stream('clicks', ...) → ..."
 
-A signature lists the steps from the sources to the store. Functions appear by name, so a change inside a
-function is not detected. Keys that contain a colon are not store names; see `running.decisions` and
+A signature lists the steps from the sources to the store. Functions appear by name; the manifest has
+digests of their code. Keys that contain a colon are not store names; see `running.decisions` and
 `deployment.manifest`.
 """
 

@@ -202,7 +202,7 @@ def test_replacement_keeps_aggregate_state(cluster):
 @pytest.mark.parametrize(
     ("statement", "message"),
     [
-        (f"{COUNT.replace('FROM clicks', 'FROM clicks WHERE ms > 1')}", "a different WHERE before them"),
+        (f"{COUNT.replace('FROM clicks', 'FROM clicks WHERE ms > 1')}", "on_change='accept'"),
         (
             COUNT.replace("COUNT(*)", "SUM(ms)").replace("SUM(ms) AS n", "COUNT(ms) AS n"),
             "existing state is incompatible",
@@ -211,10 +211,6 @@ def test_replacement_keeps_aggregate_state(cluster):
         (
             "TABLE per_page AS SELECT page, MAX(page) AS n FROM clicks GROUP BY page",
             "n BIGINT, which would be STRING",
-        ),
-        (
-            "TABLE per_page AS SELECT page FROM clicks GROUP BY page",
-            "n BIGINT, which is missing in the new query",
         ),
         (
             "TABLE per_page AS SELECT name AS page, COUNT(*) AS n FROM users GROUP BY name",

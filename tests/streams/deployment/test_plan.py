@@ -480,9 +480,6 @@ def test_rename_and_its_rollback(cluster, has_grown):
     built(cluster, named("new")).accept("new", was="old")
     send(cluster)
     assert rows(run(cluster, named("new")), "new") == each(2)
-    app, kinds = refused(cluster, named("old"))
-    assert kinds == ["store renamed"]
-    app.accept("old", was="new")
     assert rows(run(cluster, named("old")), "old") == each(2)
 
 

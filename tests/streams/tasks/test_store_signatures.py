@@ -9,7 +9,7 @@ import pytest
 
 import streamlog
 from streamlog.errors import TopologyChangedError
-from streamlog.streams import Streams, col, count, sum_, tumbling
+from streamlog.streams import Streams, col, sum_, tumbling
 
 
 @pytest.fixture
@@ -44,7 +44,7 @@ def test_changed_store_is_rejected_before_processing(cluster):
 
 def test_unused_stores_are_listed_and_kept(cluster):
     run(cluster, lambda clicks: clicks.group_by(col.page).count("old"))
-    app = run(cluster, lambda clicks: clicks.group_by(col.page).aggregate("new", n=count()))
+    app = run(cluster, lambda clicks: clicks.group_by(col.page).aggregate("new", ms=sum_(col.ms)))
     assert "kept by an earlier program, and not used: 'old'" in app.describe()
     assert "app-old-changelog" in cluster.topics
 

@@ -12,6 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from streamlog.sql import syntax
 from streamlog.sql.functions.types import STRING, SqlType
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of, with_counts
@@ -25,6 +27,7 @@ from streamlog.sql.persistent.nested.builder import FlowBuilder
 from streamlog.sql.persistent.nested.pushdown import Pushdown
 from streamlog.sql.persistent.nested.relations import (
     Filter,
+    Group,
     Project,
     Scan,
     names_in,
@@ -126,6 +129,8 @@ class NestedQuery:
         relation = self._relation
         while isinstance(relation, (Project, Filter)):
             relation = relation.inputs[0]
+        if isinstance(relation, Group):  # its aggregates are compared with those of its store
+            relation = replace(relation, columns={}, calls={})
         return None if isinstance(relation, Scan) else signature(relation, {})
 
     def key_layout(self, is_table: bool, needs_key: bool) -> tuple[list[str], str | None]:

@@ -23,6 +23,7 @@ from streamlog.sql.conversions import collecting
 from streamlog.sql.persistent.catalogue.status import HEALTHY, QueryStatus
 from streamlog.sql.persistent.workers.error_policy import QueryFaults
 from streamlog.sql.persistent.workers.query_group import polling
+from streamlog.streams.deployment.findings import ACCEPT, REBUILD
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.rows.topology import repartition_topic
 from streamlog.streams.running.main_loop import opened, release_results, step
@@ -53,7 +54,40 @@ class _Superseded(Exception):
     """The query has been paused, replaced or terminated."""
 
 
-class QueryWorker(Hooks):
+class QueryHooks(Hooks):
+    """The rules of every application that runs a persistent query."""
+
+    kind = "query"
+    checks_keys = False  # SQL has compared the types, and watches its own expressions.
+    accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
+    publishes_errors = False  # A query has a status of its own.
+    is_sql = orders_tables = True
+
+    def __init__(self, context: Context, name: str) -> None:
+        super().__init__()
+        self.name, self._chains = name, context.chains
+
+    def links(self) -> Links:
+        return self._chains.links(self.name)
+
+    def explain_refusal(self, plan: Plan) -> str:
+        sentences = [
+            f"query {self.name} refuses to run: {'; '.join(finding.problem for finding in plan.findings)}"
+        ]
+        remedies = [finding.remedies for finding in plan.findings]
+        if all(ACCEPT in some for some in remedies):
+            sentences.append(f"To continue regardless, run ACCEPT {self.name}")
+        if all(REBUILD in some for some in remedies):
+            sentences.append(f"To compute its state again, run REBUILD {self.name}")
+        elif any(remedies):
+            sentences.append(
+                "To compute its result again from the input that remains, DROP its stream or table with DELETE TOPIC, "
+                "or TERMINATE an INSERT query, and then repeat the statement that created it"
+            )
+        return ". ".join(sentences)
+
+
+class QueryWorker(QueryHooks):
     """One run of a query in this process, and the hooks of its application.
 
     Attributes:
@@ -66,16 +100,11 @@ class QueryWorker(Hooks):
         owns_all: Whether the worker had all partitions of the query when it was last idle.
     """
 
-    kind = "query"
-    checks_keys = False  # SQL has compared the types, and watches its own expressions.
-    accepts_gaps = True  # No statement accepts a gap, so a query reports it with its results.
-    publishes_errors = False  # A query has a status of its own.
-    orders_tables = True
-
     def __init__(self, context: Context, entry: CatalogueEntry, revision: int) -> None:
-        self.name, self.revision = entry.name, revision
+        super().__init__(context, entry.name)
+        self.revision = revision
         self._cluster, self._catalogue, self._statuses = context.cluster, context.catalogue, context.statuses
-        self._chains, self._runtime = context.chains, runtime_of(context.cluster)
+        self._runtime = runtime_of(context.cluster)
         self.app = app = context.planner.application(entry, hooks=self)
         self.failure: BaseException | None = None
         self.has_exited = self.is_inline = self.is_complete = self.owns_all = self._is_stopping = False
@@ -104,9 +133,6 @@ class QueryWorker(Hooks):
         engine = self.app.program.run.engine
         return engine is not None and engine.owns_all_partitions
 
-    def links(self) -> Links:
-        return self._chains.links(self.name)
-
     def on_assigned(self) -> None:
         self._check_revision()
         if self.app.error is None:
@@ -117,17 +143,6 @@ class QueryWorker(Hooks):
     def on_retry(self, error: str | None) -> None:
         with suppress(StreamlogError):  # The cluster itself may be what fails.
             self._set_error(error and error[:ERROR_CHARS_MAX])
-
-    def explain_refusal(self, plan: Plan) -> str:
-        message = (
-            f"query {self.name} refuses to run: {'; '.join(finding.problem for finding in plan.findings)}"
-        )
-        if any(finding.remedies for finding in plan.findings):
-            message += (
-                ". To compute its result again, DROP its stream or table with DELETE TOPIC, or TERMINATE an INSERT "
-                "query, and then repeat the statement that created it"
-            )
-        return message
 
     # -- running ---------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from itertools import chain
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
@@ -29,10 +29,14 @@ from streamlog.streams.steps.aggregates.functions import (
 from streamlog.streams.steps.aggregates.members import Members, OfMembers
 from streamlog.values.foreign_types import encode_hook
 
+if TYPE_CHECKING:
+    from streamlog.record import TopicPartition
+    from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
+
 Columns = list[list[Value]]
 _NAMES: Final = (
     *("count", "sum_", "min_", "max_", "average", "first", "last", "collect", "reduce", "aggregate_with"),
-    "count_distinct",
+    *("count_distinct", "min_by", "max_by"),
 )
 
 
@@ -64,6 +68,9 @@ class Aggregates:
     With several, each partial and each state is a row with one element for each of them.
     """
 
+    earlier_partials: Mapping[TopicPartition, list[tuple[int, Rearrangement]]] = {}
+    """The offsets before which earlier versions have repartitioned partials, each with its conversion."""
+
     def __init__(
         self,
         single: Aggregate | None,
@@ -89,13 +96,13 @@ class Aggregates:
         if allows_members:
             single = None if single is None else single.with_members(is_table)
             named = {name: part.with_members(is_table) for name, part in named.items()}
-        if (
-            has_overlaps or sum(part.argument is not None for part in named.values()) > 1
-        ):  # they share each value
+        shares_values = has_overlaps or sum(part.argument is not None for part in named.values()) > 1
+        if shares_values:
             single = None if single is None else single.on_copies()
             named = {name: part.on_copies() for name, part in named.items()}
         self._one, self._emits_states = single, emits_states
-        self._names = tuple(named)
+        self.names: Final = tuple(named)
+        self.is_table: Final = is_table
         self.parts: Final = (single,) if single is not None else tuple(named.values())
         for part in self.parts:
             if is_table and not part.can_retract:
@@ -143,19 +150,19 @@ class Aggregates:
         self._is_numeric = all(type(part) in (_Count, _Sum, _Average) for part in self.parts)
         self._row: Any = tuple if self._is_numeric else list
         """The type of rows. Tuples are cheaper, but only the format for numbers stores them as plain JSON."""
-        self._to_dicts = _dict_maker(self._names)
+        self._to_dicts = _dict_maker(self.names)
 
     def __repr__(self) -> str:
         if self._one is not None:
             return repr(self._one)
-        return ", ".join(f"{name}={part}" for name, part in zip(self._names, self.parts, strict=True))
+        return ", ".join(f"{name}={part}" for name, part in zip(self.names, self.parts, strict=True))
 
     @property
     def arguments(self) -> str:
         """The arguments that `repr` leaves out, as in `Node.arguments`."""
         if self._one is not None:
             return self._one.arguments
-        named = zip(self._names, self.parts, strict=True)
+        named = zip(self.names, self.parts, strict=True)
         return ", ".join(f"{name}=({part.arguments})" for name, part in named if part.arguments)
 
     # -- partials ---------------------------------------------------------------------------------------------
@@ -291,7 +298,7 @@ class Aggregates:
             rows = list(zip(*self.result_columns(states), strict=True))
         if has_none(states):
             return [
-                None if state is None else dict(zip(self._names, row, strict=True))
+                None if state is None else dict(zip(self.names, row, strict=True))
                 for state, row in zip(states, rows, strict=True)
             ]
         return self._to_dicts(rows)

@@ -15,7 +15,7 @@ has one bit for each of them that has seen its value.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -105,6 +105,28 @@ class Members:
         """Put the changed members into the store."""
         if changed := self.changed:
             self._store.put(self._start_ms, list(changed), list(changed.values()), timestamp, by_key=changed)
+
+
+def rearranged_members(
+    members: Mapping[bytes, tuple[bytes, int]], sources: Sequence[int | None], parts: Sequence[Aggregate]
+) -> dict[bytes, tuple[bytes, int]]:
+    """Move serialized members and their timestamps from the positions `sources` to those of `parts`."""
+    moved: dict[bytes, tuple[bytes, int]] = {}
+    for position, (part, source) in enumerate(zip(parts, sources, strict=True)):
+        if source is None or not isinstance(part, OfMembers):
+            continue
+        bits = _SECTION_BITS if isinstance(part, DistinctCount) else 1
+        old_head, new_head = _head(source // bits), _head(position // bits)
+        for key, (data, timestamp) in members.items():
+            if not key.startswith(old_head):
+                continue
+            new_key = new_head + key[len(old_head) :]
+            if bits == 1:
+                moved[new_key] = data, timestamp
+            elif int(data) >> source % bits & 1:
+                others = int(moved[new_key][0]) if new_key in moved else 0
+                moved[new_key] = b"%d" % (others | 1 << position % bits), timestamp
+    return moved
 
 
 def _head(section: int) -> bytes:

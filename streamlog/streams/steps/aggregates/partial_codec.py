@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -54,10 +54,15 @@ class PartialCodec:
             back = None if all(value is None for value in back) else back
         return [packed] if back is None else self.pieces(front) + self.pieces(back)
 
-    def unpacked(self, partial: Any) -> Partial:
-        """Return the partial for a result of `packed` that has been through MessagePack."""
+    def unpacked(self, partial: Any, conversions: Sequence[Callable[[Partial], Partial]] = ()) -> Partial:
+        """Return the partial for a result of `packed` that has been through MessagePack.
+
+        `conversions` are applied in order if an earlier version of the step has written it.
+        """
         if type(partial) is msgspec.msgpack.Ext and partial.code == _TAGGED_CODE:
             partial = self._msgpack.decode_one(bytes(partial.data))
+        for convert in conversions:
+            partial = convert(partial)
         if partial is None or not self._aggregates.sent_typed:
             return partial
         return self._converted(partial, lambda format, values: format.decode(values))

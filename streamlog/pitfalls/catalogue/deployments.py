@@ -1,0 +1,38 @@
+"""The declarations of the named warnings about changes to streams applications and persistent queries."""
+
+from __future__ import annotations
+
+from streamlog.pitfalls.catalogue.pitfall import Pitfall
+
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "aggregate-starts-empty",
+        "An aggregate was added to a store that has results, so it covers only later records.",
+        "To include earlier records, rebuild the store with `app.reset(store)`, or the query with `REBUILD`.",
+    ),
+    Pitfall(
+        "function-edited",
+        "A function before a store was edited, so the store mixes the results of two versions.",
+        "If the edit changes results, rebuild the store with `app.reset(store, publish=True)`.",
+    ),
+    Pitfall(
+        "output-keeps-old-rows",
+        "A table's filter, map or join was edited, and its output keeps the old rows until their keys are updated.",
+        "Correct the output with `app.reset(store, publish=True)`.",
+    ),
+    Pitfall(
+        "query-input-incomplete",
+        "A new query reads a topic whose first records were deleted, so its result lacks them.",
+        "To change a query and keep its results, use CREATE OR REPLACE instead of DROP.",
+    ),
+    Pitfall(
+        "insert-query-repeated",
+        "The same INSERT ... SELECT already runs, so every row is written once more.",
+        "TERMINATE the copy, and write INSERT INTO IF NOT EXISTS.",
+    ),
+    Pitfall(
+        "query-not-started",
+        "IF NOT EXISTS found a query that cannot run in this process.",
+        "Register its functions before the statement, or run it in another process.",
+    ),
+)

@@ -1,0 +1,107 @@
+"""Apply the remedies of `streams.deployment` to a persistent query, while it is paused in every process."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, Final
+
+from streamlog.errors import TopologyChangedError
+from streamlog.sql.persistent.workers.error_policy import QueryFaults
+from streamlog.sql.persistent.workers.worker import QueryHooks
+from streamlog.streams.deployment.findings import ACCEPT, Finding, Kind
+from streamlog.streams.deployment.replay_limits import Obstacle, find_obstacle
+from streamlog.streams.rows.topology import upstream_of
+from streamlog.streams.running.engine import Engine
+from streamlog.streams.running.main_loop import run
+from streamlog.streams.running.planning import deployment_of
+from streamlog.streams.running.reset import accept_finding, rebuild, reset
+
+if TYPE_CHECKING:
+    from streamlog.sql.context import Context
+    from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+    from streamlog.streams.deployment.lifecycle import Deployment
+
+ALLOW_LOSS: Final = "allow_loss"
+"""The option that lets a rebuild use incomplete input."""
+
+
+class StoredState:
+    """The state that the cluster holds for a query, as one version of that query sees it."""
+
+    def __init__(self, context: Context, entry: CatalogueEntry) -> None:
+        self._context, self._entry, self._cluster = context, entry, context.cluster
+        hooks = QueryHooks(context, entry.name)
+        self.program = context.planner.application(entry, hooks).program
+        hooks.faults = QueryFaults(self._cluster, entry, sorted(self.program.topology.inputs), lambda _: None)
+
+    def deployment(self) -> Deployment:
+        """Survey the cluster, as if no process ran the query."""
+        deployment = deployment_of(self.program, self._cluster)
+        deployment.facts = deployment.facts._replace(members=0)
+        return deployment
+
+    def refusals(self) -> list[Finding]:
+        """Return the findings that keep this version from running."""
+        return [finding for finding in self.deployment().plan().findings if not finding.is_safe]
+
+    def obstacle(self, stores: Sequence[str] | None = None) -> Obstacle | None:
+        """Return the reason why some stores, or the whole query, cannot be computed again."""
+        deployment, topology = self.deployment(), self.program.topology
+        lasts = topology.nodes if stores is None else [topology.stores[name][1] for name in stores]
+        return find_obstacle(
+            self.program, self._cluster, deployment.parts, deployment.facts, upstream_of(lasts)
+        )
+
+    @property
+    def owns_table(self) -> bool:
+        """Whether the query is the only one that fills a table, whose rows a rebuild can therefore replace."""
+        entry, others = self._entry, self._context.catalogue.entries().values()
+        is_shared = any((other.into or "").upper() == entry.name.upper() for other in others)
+        return entry.into is None and entry.declared.kind == "TABLE" and not is_shared
+
+    def accept(self, *kinds: Kind) -> None:
+        """Accept the findings of some kinds, as far as they allow it."""
+        findings = [finding for finding in self.refusals() if finding.kind in kinds]
+        for name in dict.fromkeys(finding.name for finding in findings if ACCEPT in finding.remedies):
+            accept_finding(self.program, name, None)
+
+    def rebuild(self, allows_loss: bool) -> None:
+        """Compute all stores again, and correct the query's table."""
+        if (swap := self.deployment().facts.recorded.swap) is not None:
+            reset(self.program, min(swap.sources))
+        accepted: set[str | None] = set()
+        while allows_loss and (obstacle := self.obstacle()) and obstacle.topic not in (None, *accepted):
+            accepted.add(obstacle.topic)
+            accept_finding(self.program, str(obstacle.topic), None)
+        stores = list(self.deployment().parts.stores)
+        if stores or self.owns_table:
+            rebuild(self.program, stores, publish=self.owns_table)
+
+    def drain(self) -> None:
+        """Process the records that wait in repartition topics, without reading more input."""
+        with suppress(TopologyChangedError):  # The replacement may be the remedy.
+            committed = self._cluster.consumer_group(self.program.name).offsets()
+            ends = {
+                tp: offset for tp, offset in committed.items() if tp.topic in self.program.topology.inputs
+            }
+            self.program.run.engine = Engine(self.program, self._cluster, ends)
+            run(self.program, stop_at_end=True)
+
+
+@contextmanager
+def restoring_on_error(context: Context, entry: CatalogueEntry) -> Iterator[None]:
+    """Wait until a paused query has left its group. If the block fails, store `entry` again."""
+    try:
+        context.group(entry).wait_until_released()
+        yield
+    except BaseException:
+        context.catalogue.put(entry.name, entry)
+        raise
+
+
+def describe_loss(obstacle: Obstacle) -> str:
+    """Return a sentence about what a rebuild would lose."""
+    if obstacle.topic is None:
+        return f"It cannot be rebuilt, because {obstacle.reason}"
+    return f"A rebuild has only the records that remain: {obstacle.reason}"

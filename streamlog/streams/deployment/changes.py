@@ -1,0 +1,242 @@
+"""Decide whether a store's state can be carried over to a changed definition. This module does no I/O.
+
+    ... → aggregate('sales', orders=count(), revenue=sum_(col.total)) in tumbling(1m, grace=5s), as json
+
+Everything is read from the signature and the arguments, which all releases have recorded. These edits keep the state:
+another name for the store, aggregates that are added, removed, renamed or reordered, another grace period, and a
+longer retention. `upgrade.py` applies them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from streamlog.config.durations import duration_ms
+from streamlog.streams.rows.topology import THEN
+from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
+
+if TYPE_CHECKING:
+    from streamlog.streams.deployment.manifest import StorePart
+    from streamlog.streams.deployment.parts import Parts
+
+_AGGREGATION: Final = re.compile(r"aggregate\('[^']*', (.*?)\)(?: in (\w+\([^()]*\)))?, as .*", re.DOTALL)
+_AGGREGATES: Final = re.compile(rf"(?<={THEN})(aggregate\('[^']*').*?(?={THEN}| \+ stream\(|$)", re.DOTALL)
+_WINDOW: Final = re.compile(r"\b((?:tumbling|hopping|session|sliding)\([^()]*?)(?:, grace=(\w+))?\)")
+_KEEP: Final = re.compile(r"\bkeep_ms=(\d+|\[[^]]*])")
+_DECODER: Final = re.compile(rf"{THEN}batches\([^→]*? of [\w.-]+\)")
+"""The step of a SQL query that decodes the columns in use."""
+_ROWS: Final = "value=json(Row)"
+"""The argument of that step."""
+_TOKEN: Final = re.compile(r"""'(?:\\.|[^'\\])*'|"(?:\\.|[^"\\])*"|.""", re.DOTALL)
+
+
+class StoreChange(NamedTuple):
+    """The difference between a store and the one whose state it is to continue.
+
+    Attributes:
+        was: The name of that store.
+        is_safe: Whether the state is right for the new definition, once it has been upgraded.
+        can_accept: Whether the new steps can read the upgraded state.
+        offers_accept: Whether they are also known to work with it. Steps that retract rows are not, because they
+            must retract exactly what the old steps have added.
+        rearrangement: The conversion of the states, if they need one.
+        added: The aggregates that start empty.
+        removed: The aggregates whose state is dropped.
+        grace_ms: The increase of the grace period, which can be negative.
+        kept_ms: How long the old version kept its windows.
+    """
+
+    was: str
+    is_safe: bool
+    can_accept: bool
+    offers_accept: bool
+    rearrangement: Rearrangement | None = None
+    added: tuple[str, ...] = ()
+    removed: tuple[str, ...] = ()
+    grace_ms: int = 0
+    kept_ms: int = 0
+
+
+class _Aggregate(NamedTuple):
+    name: str
+    """Empty for a single aggregate."""
+    call: str
+    arguments: str
+
+    def __str__(self) -> str:
+        return f"{self.name}={self.call}" if self.name else self.call
+
+    @property
+    def function(self) -> str:
+        return self.call.partition("(")[0]
+
+
+def compare_store(
+    parts: Parts, name: str, was: str, before: StorePart, renames: Mapping[str, str]
+) -> StoreChange:
+    """Compare a store of the program with an earlier one. `renames` maps old names of stores to new ones."""
+    store, names = parts.stores[name], {*renames, *renames.values(), *({name, was} if name != was else ())}
+    can_read = before.layout in ("", store.layout)
+    old_last, new_last = (
+        _AGGREGATION.fullmatch(part.signature.rpartition(THEN)[2]) for part in (before, store)
+    )
+    ignores_columns = parts.is_sql and new_last is not None
+    old_steps, new_steps = (_steps(part.signature, names, ignores_columns) for part in (before, store))
+    old_items, new_items = (_items(part.arguments, names, ignores_columns) for part in (before, store))
+    own = parts.own_arguments[name] if new_last else ""
+    new_items -= Counter([own])
+    extra = list((old_items - new_items).elements())
+    has_same_arguments = not new_items - old_items and len(extra) <= (new_last is not None)
+    is_alike = has_same_arguments and _keeps_as_long(before, store)
+    is_alike = is_alike and _AGGREGATES.sub(r"\1", old_steps) == _AGGREGATES.sub(r"\1", new_steps)
+    follows = bool(parts.tables[name])
+    # The rows that a store retracts must not change, and neither must the aggregates in them.
+    has_same_rows = is_alike and (
+        not follows or old_steps.rpartition(THEN)[0] == new_steps.rpartition(THEN)[0]
+    )
+    can_work = not follows or (is_alike and store.layout.startswith(("aggregate ", "kept ")))
+    if old_last is None or new_last is None:
+        can_read = can_read and old_last is new_last
+        if parts.is_sql:
+            can_read = can_read and _projections(before.signature) == _projections(store.signature)
+        return StoreChange(was, can_read and has_same_rows, can_read, can_read and can_work)
+    if not can_read or _WINDOW.sub(r"\1", old_last[2] or "") != _WINDOW.sub(r"\1", new_last[2] or ""):
+        return StoreChange(was, False, False, False)
+    change = _compare_aggregates(
+        parts, name, old_last[1], extra if has_same_arguments else None, (new_last[1], own)
+    )
+    return change._replace(
+        was=was,
+        is_safe=change.is_safe and has_same_rows,
+        offers_accept=change.can_accept and can_work and (change.is_safe or not follows),
+        grace_ms=sum(_graces(new_last[2] or "")) - sum(_graces(old_last[2] or "")),
+        kept_ms=int(min(_keeps(before.arguments), default=0)),
+    )
+
+
+def _compare_aggregates(
+    parts: Parts, name: str, old_calls: str, old_arguments: list[str] | None, current: tuple[str, str]
+) -> StoreChange:
+    """Find each aggregate's earlier state. Arguments that are not known count as unchanged."""
+    old = _parsed(old_calls, current[1] if old_arguments is None else "".join(old_arguments))
+    new, refused = _parsed(*current), StoreChange(name, False, False, False)
+    if len(new) != parts.widths[name]:  # the calls have unbalanced quotes or parentheses
+        is_same = old_calls == current[0]
+        return StoreChange(name, is_same and "".join(old_arguments or ()) == current[1], is_same, is_same)
+    sources: dict[int, int] = {}
+
+    def pair(*fields: str) -> None:
+        for position, aggregate in enumerate(new):
+            for source, other in enumerate(old):
+                is_free = position not in sources and source not in sources.values()
+                if is_free and all(getattr(aggregate, field) == getattr(other, field) for field in fields):
+                    sources[position] = source
+
+    def unpaired() -> tuple[list[_Aggregate], list[_Aggregate]]:
+        return (
+            [aggregate for position, aggregate in enumerate(new) if position not in sources],
+            [aggregate for source, aggregate in enumerate(old) if source not in sources.values()],
+        )
+
+    pair("name", "call", "arguments")
+    pair("call", "arguments")
+    added, removed = unpaired()
+    is_unnamed = parts.is_sql or not (old[0].name and new[0].name)
+    is_edited = any(is_unnamed or one.name == other.name for one in added for other in removed)
+    if is_edited:
+        pair(*([] if is_unnamed else ["name"]), "function")
+        added, removed = unpaired()
+    # A new aggregate would retract rows that it has never added. In SQL, MIN and MAX affect the others' states.
+    if not sources or (name in parts.retracting and (added or (removed and parts.is_sql))):
+        return refused
+    rearrangement = Rearrangement(tuple(map(sources.get, range(len(new)))), not old[0].name, not new[0].name)
+    is_same = rearrangement == Rearrangement(tuple(range(len(old))), not old[0].name, not old[0].name)
+    gained, lost = (
+        tuple(each.call if parts.is_sql else str(each) for each in some) for some in (added, removed)
+    )
+    return StoreChange(name, not is_edited, True, True, None if is_same else rearrangement, gained, lost)
+
+
+def _parsed(calls: str, arguments: str) -> list[_Aggregate]:
+    """Parse the `repr` and the `arguments` of `Aggregates`."""
+    items = [item for item in _split(arguments) if not item.startswith("counter=")]
+    by_name = {name: text for name, _, text in (item.partition("=") for item in items)}
+    aggregates = []
+    for item in _split(calls):
+        if "=" not in item.partition("(")[0]:
+            return [_Aggregate("", calls, ", ".join(items))]
+        name, _, call = item.partition("=")
+        aggregates.append(_Aggregate(name, call, by_name.get(name, "")[1:-1]))
+    return aggregates
+
+
+def _split(text: str) -> list[str]:
+    """Split at the commas outside of strings and brackets."""
+    items, depth = [""], 0
+    for token in _TOKEN.findall(text):
+        depth += (token in "([{") - (token in ")]}")
+        if token == "," and not depth:
+            items.append("")
+        else:
+            items[-1] += token
+    return [item.strip() for item in items if item]
+
+
+def _without_names(text: str, names: set[str]) -> str:
+    for name in names:
+        text = text.replace(repr(name), "''").replace(f"move({name})", "move()")
+    return text
+
+
+def _steps(signature: str, names: set[str], ignores_columns: bool) -> str:
+    """Return a signature without grace periods, the given names of stores, and optionally the decoded columns."""
+    steps = _WINDOW.sub(r"\1)", _without_names(signature, names))
+    return _DECODER.sub("", steps) if ignores_columns else steps
+
+
+def _items(arguments: str, names: set[str], ignores_columns: bool) -> Counter[str]:
+    """Return the arguments of each step, without retentions."""
+    items = _KEEP.sub("keep_ms", _without_names(arguments, names)).split("; ")
+    return Counter(item for item in items if item and not (ignores_columns and item == _ROWS))
+
+
+def _projections(signature: str) -> list[str]:
+    """Return the steps of a SQL query that decide which columns its stored rows have."""
+    return [step for step in signature.split(THEN) if step.startswith(("batches(", "map(", "flat_map("))]
+
+
+def _graces(signature: str) -> list[int]:
+    return [duration_ms(grace, "grace") if grace else 0 for _, grace in _WINDOW.findall(signature)]
+
+
+def _keeps(arguments: str) -> list[int]:
+    return sorted(int(number) for text in _KEEP.findall(arguments) for number in re.findall(r"\d+", text))
+
+
+def _keeps_as_long(before: StorePart, store: StorePart) -> bool:
+    """Return whether no retention has become shorter, except as a result of a shorter grace period."""
+    graces = zip(_graces(before.signature), _graces(store.signature), strict=False)
+    allowance_ms = max([0, *(old - new for old, new in graces)])
+    olds, news = _keeps(before.arguments), _keeps(store.arguments)
+    return len(olds) == len(news) and all(
+        new >= old - allowance_ms for old, new in zip(olds, news, strict=True)
+    )
+
+
+def has_other_columns_only(before: StorePart, store: StorePart) -> bool:
+    """Return whether a store of a SQL query differs from an earlier one only in the columns that it decodes."""
+    return _DECODER.sub("", before.signature) == _DECODER.sub("", store.signature)
+
+
+def is_same_move(parts: Parts, topic: str, before: str) -> bool:
+    """Return whether the program can process the records that an earlier definition of a repartition topic wrote."""
+    ignores_columns = parts.is_sql and topic in parts.partial_moves.values()
+    old, new = (
+        _KEEP.sub("keep_ms", _steps(text, set(), ignores_columns)) for text in (before, parts.moves[topic])
+    )
+    if ignores_columns:
+        old, new = (text.replace(f"; {_ROWS}", "") for text in (old, new))
+    return old == new

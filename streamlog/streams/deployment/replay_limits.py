@@ -1,0 +1,106 @@
+"""Find out which stores a rebuild includes, and whether their input and steps can give the same results again."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, NamedTuple
+
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.streams.deployment.comparison import Facts, known_manifest
+from streamlog.streams.deployment.survey import count_records
+from streamlog.streams.rows.topology import CLOCK, EVERY, Node, RepartitionNode, children_of, reached
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.deployment.parts import Parts
+    from streamlog.streams.program import Program
+
+
+class Obstacle(NamedTuple):
+    """A reason why a rebuild would not give what has been computed so far."""
+
+    reason: str
+    topic: str | None = None
+    """The input that is incomplete. Once that is accepted, the rebuild uses the records that remain."""
+
+    @property
+    def advice(self) -> str:
+        if self.topic is None:
+            return "Give the store another name, or start over with app.reset()"
+        return (
+            f"To rebuild it from the remaining records, first call app.accept({self.topic!r}) (streamlog streams "
+            f"accept PROGRAM {self.topic})"
+        )
+
+
+def rebuilt_together(parts: Parts, store: str) -> list[str]:
+    """Return a store, the stores after it, and the tables that they follow, transitively."""
+    names, left = {store}, [store]
+    while left:
+        name = left.pop()
+        later = [other for other, part in parts.stores.items() if name in part.upstream]
+        new = parts.stores.keys() & {*later, *parts.tables[name]} - names
+        names |= new
+        left += new
+    return sorted(names)
+
+
+def find_obstacle(
+    program: Program, cluster: Cluster, parts: Parts, facts: Facts, nodes: set[Node]
+) -> Obstacle | None:
+    """Return the first obstacle to running some steps again."""
+    for node in program.topology.nodes:
+        changes_state = node.kind == EVERY and not nodes.isdisjoint(node.parents)
+        if changes_state or (node in nodes and (node.kind in (EVERY, CLOCK) or node.idle_ms)):
+            return Obstacle(f"the effects of {node!r} cannot be repeated")
+    inputs = known_manifest(parts, facts).inputs
+    for source in (node for node in program.topology.nodes if node in nodes and node.topic is not None):
+        topic = str(source.topic)
+        known, firsts = inputs.get(topic), facts.topics[topic].first_offsets
+        if known is None or (known.is_complete and not facts.offsets_of((topic,))):
+            continue
+        if not known.is_complete or known.topic_id != facts.topics[topic].topic_id:
+            return Obstacle(f"it has results from records that {topic!r} no longer has", topic)
+        if deleted := sum(
+            max(0, first - known.first_offsets.get(number, 0)) for number, first in enumerate(firsts)
+        ):
+            return Obstacle(f"up to {deleted:,} of the records of {topic!r} have been deleted", topic)
+        if not known.may_be_compacted and _needs_history(source, nodes, parts) and _has_holes(cluster, topic):
+            return Obstacle(
+                f"compaction may have removed records of {topic!r} that it was computed from", topic
+            )
+    return None
+
+
+def _has_holes(cluster: Cluster, topic: str) -> bool:
+    """Return whether a compacted topic has offsets without records. Transactions also leave such offsets."""
+    if "compact" not in readable_config(cluster, topic).get("cleanup.policy", ""):
+        return False
+    offsets = sum(partition.high_watermark - partition.log_start_offset for partition in cluster.topic(topic))
+    return count_records(cluster, topic, {}) < offsets
+
+
+def _needs_history(source: Node, nodes: set[Node], parts: Parts) -> bool:
+    """Return whether a store needs more of an input than the latest record of each key.
+
+    That is so for a stream, and for a table that is looked up by a stream or read as a stream of its changes.
+    """
+    children = children_of(nodes)
+    later = reached([source], children.__getitem__)
+    tables = {node.store.name for node in later if node.store and node.is_table}
+    return not _only_tables(source, children) or any(
+        node.store.name in parts.stores
+        and tables.intersection(parts.stores[node.store.name].upstream)
+        and tables.isdisjoint(parts.tables[node.store.name])
+        for node in later
+        if node.store
+    )
+
+
+def _only_tables(node: Node, children: Mapping[Node, list[Node]]) -> bool:
+    """Return whether a node's records lead only to tables, which need just the latest record of each key."""
+    return all(
+        child.kind in ("table", "to_table")
+        or (isinstance(child, RepartitionNode) and _only_tables(child, children))
+        for child in children[node]
+    )

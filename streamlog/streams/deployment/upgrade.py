@@ -1,0 +1,227 @@
+"""Carry the state of stores over to their changed definitions, as `changes.py` has described them.
+
+    other aggregates    each state is written again, with its parts at their new positions. The partials that wait in
+                        the repartition topic stay as they are, and the manifest says how to read them
+    another name        the changelog is copied, and the old one is deleted afterwards
+    another grace       the store's stream time moves by the same amount. The windows that have closed therefore stay
+                        closed, and those that a shorter grace period would have closed are emitted next
+
+All of this is one transaction with the new manifest. Processes that start together use the same transactional ID, so
+only one of them succeeds, and the others find that nothing is left to do.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.client.cluster.derived_topics import DerivedTopics
+from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.record_sizes import any_size, size_limit
+from streamlog.errors import ProducerFencedError
+from streamlog.record import OffsetAndMetadata, TopicPartition
+from streamlog.streams.deployment.manifest import MANIFEST, EarlierPartials, Manifest, read_recorded
+from streamlog.streams.deployment.survey import count_records, read_committed
+from streamlog.streams.rows.topology import changelog_topic, stores_topic
+from streamlog.streams.rows.windows import FinalWindows, TimeWindows
+from streamlog.streams.steps.aggregates.members import rearranged_members
+from streamlog.streams.steps.sessions import KeyWindows
+from streamlog.streams.tasks.key_window_store import ENTRY_MARK
+from streamlog.streams.tasks.large_values import FRAGMENT_BYTES_MAX, LargeValues
+from streamlog.streams.tasks.progress import SavedTime, decode_progress
+from streamlog.streams.tasks.restoration import await_end
+from streamlog.streams.tasks.store import MEMBER_MARK, ChangelogRecords, windowed_key
+from streamlog.streams.tasks.watermarks import clock_key
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.streams.deployment.changes import StoreChange
+    from streamlog.streams.deployment.parts import Parts
+    from streamlog.streams.program import Program
+    from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
+
+TIMEOUT_MS: Final = 900_000
+"""The longest transaction that brokers allow by default."""
+RETRY_MS: Final = 200
+
+Entries = dict[bytes, tuple[bytes | None, int]]
+"""The latest value and timestamp of each key in a changelog partition."""
+
+
+def upgrade(
+    program: Program, cluster: Cluster, parts: Parts, changes: Mapping[str, StoreChange], manifest: Manifest
+) -> None:
+    """Apply changes to stores, and record a manifest that has their new definitions."""
+    wait_ms = RETRY_MS
+    while not _is_upgraded(cluster, program.name, parts, changes):
+        try:
+            _upgrade(program, cluster, parts, changes, manifest)
+        except ProducerFencedError:
+            runtime_of(cluster).waiter().wait(wait_ms := 2 * wait_ms)
+
+
+def _is_upgraded(
+    cluster: Cluster, application: str, parts: Parts, changes: Mapping[str, StoreChange]
+) -> bool:
+    signatures, manifest, _, _ = read_recorded(cluster, application)
+    return manifest is not None and all(
+        name in manifest.active
+        and (signatures.get(name), manifest.stores[name].arguments) == parts.stores[name].definition
+        and (change.was == name or change.was not in manifest.stores)
+        for name, change in changes.items()
+    )
+
+
+def _upgrade(
+    program: Program, cluster: Cluster, parts: Parts, changes: Mapping[str, StoreChange], manifest: Manifest
+) -> None:
+    application, options = program.name, {"transaction_timeout_ms": TIMEOUT_MS, **any_size(cluster)}
+    renamed = [change.was for name, change in changes.items() if change.was != name]
+    with (
+        cluster.consumer(group_id=application, enable_auto_commit=False) as consumer,
+        cluster.producer(transactional_id=f"{application}-upgrade", **options) as producer,
+        producer.transaction() as transaction,
+    ):
+        if _is_upgraded(cluster, application, parts, changes):
+            return
+        offsets: dict[TopicPartition, OffsetAndMetadata] = {}
+        partials = dict(manifest.partials)
+        for name, change in changes.items():
+            times = stream_times(program, cluster, parts, name, change, offsets)
+            for partition, records in _changelog_records(program, cluster, name, change, times):
+                keys, values, timestamps, _ = records
+                target = changelog_topic(application, name)
+                producer.send_columns(target, values, keys, timestamps=timestamps, partition=partition)
+            topic = parts.partial_moves.get(name, "")
+            committed = cluster.consumer_group(application).offsets()
+            if change.rearrangement and topic in cluster.topics and count_records(cluster, topic, committed):
+                move = cluster.topic(topic)
+                waiting = EarlierPartials([part.high_watermark for part in move], change.rearrangement)
+                partials[move.topic_id] = [*partials.get(move.topic_id, ()), waiting]
+        stores = {name: store for name, store in manifest.stores.items() if name not in renamed}
+        entries: dict[str, bytes | None] = {
+            MANIFEST: msgspec.json.encode(replace(manifest, stores=stores, partials=partials)),
+            **{name: parts.stores[name].signature.encode() for name in changes},
+            **dict.fromkeys(renamed),
+        }
+        for key, value in entries.items():
+            producer.send(stores_topic(application), value, key=key.encode())
+        if offsets:
+            transaction.commit_offsets(consumer, offsets)
+    for was in renamed:
+        cluster.delete_topic(changelog_topic(application, was))
+
+
+def stream_times(
+    program: Program,
+    cluster: Cluster,
+    parts: Parts,
+    name: str,
+    change: StoreChange,
+    offsets: dict[TopicPartition, OffsetAndMetadata],
+) -> dict[int, int]:
+    """Return the stream time at which each partition of a store must resume, and put it into `offsets`."""
+    spec, node = program.topology.stores[name]
+    shift_ms = 0
+    if spec.windows is not None and change.grace_ms and not isinstance(spec.windows, FinalWindows):
+        is_final = any(other.kind == "final" and node in other.parents for other in program.topology.nodes)
+        # Without final results, windows may open again as long as the store still has them.
+        reopened_ms = max(0, spec.windows.closes_ms(spec.windows.size_ms) - change.kept_ms)
+        shift_ms = change.grace_ms if is_final else reopened_ms
+    if not shift_ms and change.was == name:
+        return {}
+    committed = backend_of(cluster).coordinator.committed(program.name, None)
+    times: dict[int, int] = {}
+    for (_, partition), commit in committed.items():
+        if saved := decode_progress(commit.metadata, False).clocks.get(clock_key(change.was)):
+            times[partition] = max(saved.now_ms, times.get(partition, -1))
+    if shift_ms:
+        newest: dict[int, int] = {}
+        for part in read_committed(cluster, changelog_topic(program.name, change.was), {}, ("timestamp",)):
+            newest[part.partition] = max(newest.get(part.partition, -1), *part.timestamps or [-1])
+        times = newest | times
+    times = {partition: max(-1, time + shift_ms) for partition, time in times.items() if time >= 0}
+    for topic in parts.sources[name].intersection(cluster.topics):
+        for partition, time in times.items():
+            tp = TopicPartition(topic, partition)
+            if tp in committed or topic in parts.moves:
+                before = offsets.get(tp) or committed.get(tp) or OffsetAndMetadata(0, "")
+                progress = decode_progress(before.metadata, False)
+                clocks = {**progress.clocks, clock_key(name): SavedTime(time)}
+                offsets[tp] = OffsetAndMetadata(before.offset, replace(progress, clocks=clocks).encode())
+    return times if shift_ms else {}
+
+
+def _changelog_records(
+    program: Program, cluster: Cluster, name: str, change: StoreChange, times: Mapping[int, int]
+) -> Iterator[tuple[int, ChangelogRecords]]:
+    """Yield the records to append to each partition of a store's changelog."""
+    spec, _ = program.topology.stores[name]
+    source = cluster.topic(changelog_topic(program.name, change.was))
+    target = changelog_topic(program.name, name)
+    if target not in cluster.topics:
+        DerivedTopics(cluster, [source.name]).create(target, len(source), source.config_overrides)
+    if change.grace_ms > 0 and isinstance(spec.windows, TimeWindows):
+        for (
+            partition,
+            time,
+        ) in times.items():  # a task that commits no stream time takes it from the changelog
+            yield partition, ChangelogRecords([windowed_key(b"", 0)], [None], [time])
+    if change.rearrangement is None and change.was == name:
+        return
+    limit = size_limit(cluster, target) or 2 * FRAGMENT_BYTES_MAX
+    for partition, (entries, large_values) in read_changelog(cluster, source.name).items():
+        if change.rearrangement is not None:
+            entries = _rearranged(program, name, entries, change.rearrangement)
+        if entries:
+            values, timestamps = map(list, zip(*entries.values(), strict=True))
+            splitter = large_values if change.was == name else LargeValues()
+            yield partition, splitter.split(ChangelogRecords([*entries], values, timestamps), lambda: limit)
+
+
+def read_changelog(cluster: Cluster, topic: str) -> dict[int, tuple[Entries, LargeValues]]:
+    """Return the entries of each partition of a changelog, and the fragments that it has."""
+    for partition in cluster.topic(topic):
+        await_end(cluster, partition.topic_partition)
+    partitions: dict[int, tuple[Entries, LargeValues]] = {}
+    for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
+        entries, large_values = partitions.setdefault(part.partition, ({}, LargeValues()))
+        columns = large_values.join(part.keys or [], part.values or [], part.timestamps or [])
+        for key, value, timestamp in zip(*columns, strict=True):
+            entries.pop(key or b"", None)  # the entries stay in the order of their last change
+            if value is not None:
+                entries[key or b""] = value, timestamp
+    return partitions
+
+
+def _rearranged(program: Program, name: str, entries: Entries, rearrange: Rearrangement) -> Entries:
+    """Convert the entries of an aggregation. Those that are no longer needed get the value None."""
+    spec, _ = program.topology.stores[name]
+    format, has_boxes = spec.format.exact, isinstance(spec.windows, KeyWindows)
+
+    def converted(data: bytes) -> bytes | None:
+        return format.encode_one(rearrange(format.decode_one(data or None)))
+
+    def of_entry(key: bytes, data: bytes) -> bytes | None:
+        if not has_boxes:
+            return converted(data)
+        if ENTRY_MARK in key:
+            return b"[%b]" % (converted(data[1:-1]) or b"")
+        legacy = msgspec.json.decode(data, type=list[list[msgspec.Raw]])
+        return msgspec.json.encode(
+            [[*times, msgspec.Raw(converted(bytes(state)) or b"null")] for *times, state in legacy]
+        )
+
+    members: dict[bytes, Any] = {key: entry for key, entry in entries.items() if key.startswith(MEMBER_MARK)}
+    return {
+        **{
+            key: (of_entry(key, data or b""), time)
+            for key, (data, time) in entries.items()
+            if key not in members
+        },
+        **{key: (None, time) for key, (_, time) in members.items()},
+        **rearranged_members(members, rearrange.sources, program.aggregates[name].parts),
+    }
