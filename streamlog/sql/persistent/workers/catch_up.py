@@ -11,7 +11,7 @@ applies. A read-only cluster cannot run queries, so its result gets a warning in
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from functools import cached_property, lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.client.rows import ResultWarning
-from streamlog.errors import AuthorizationError, StreamlogTimeoutError
+from streamlog.errors import AuthorizationError, StreamlogTimeoutError, UnknownTopicOrPartitionError
 from streamlog.sql import syntax
 from streamlog.sql.execution import warn
 from streamlog.sql.parsing.tree_transforms import parts_of
@@ -75,9 +75,9 @@ class _Confirmed(NamedTuple):
 
 
 def _skips_updates(entry: CatalogueEntry) -> bool:
-    """Return whether a query writes only the last update of each key in a batch, even if it is looked up."""
+    """Return whether an aggregating query writes only the last update of each key in a batch, even if it is looked up."""
     query = query_of(entry)
-    return combines_rows(query) and (entry.rules == STANDARD or bool(query.order_by) or not is_flat(query))
+    return entry.rules == STANDARD or bool(query.order_by) or not is_flat(query)
 
 
 class CatchUp:
@@ -128,21 +128,54 @@ class CatchUp:
             if target is not None and target.declared.kind == "TABLE":
                 warn([ResultWarning(f"query {entry.name}: {never_expires(call)}", 0)])
 
-    def _check_lookups(self, entry: CatalogueEntry) -> None:
-        """Warn if a stream is joined with a table that lacks some of its earlier rows."""
+    def _computed_tables(self, entry: CatalogueEntry) -> dict[str, list[CatalogueEntry]]:
+        """Return the tables that a query looks up and that are computed from several rows, with those queries."""
 
         def is_table(name: str) -> bool:
-            found = self.catalogue.find(name)
-            return found is not None and found.create is not None and found.declared.kind == "TABLE"
+            table = self.catalogue.find(name)
+            return table is not None and table.create is not None and table.declared.kind == "TABLE"
 
-        for name in looked_up(query_of(entry), is_table) if _has_join(entry.query or "") else ():
-            if any(map(_skips_updates, self._planner.feeding([name]))):
-                message = (
-                    f"query {entry.name} looks up {name} as of each record's timestamp, but a nested query updates that "
-                    "table only once for each batch, so a record can find an older row or none. To match "
-                    f"the latest rows, create a table that joins (SELECT * FROM {name})"
-                )
-                warn([ResultWarning(message, 0)])
+        tables = {
+            name: [writer for writer in self._planner.feeding([name]) if combines_rows(query_of(writer))]
+            for name in (looked_up(query_of(entry), is_table) if _has_join(entry.query or "") else ())
+        }
+        return {name: writers for name, writers in tables.items() if writers}
+
+    def note_history(self, entry: CatalogueEntry) -> None:
+        """Note the tables that were computed before a new query that looks them up for existing records."""
+
+        def has_records(topics: Iterable[str]) -> bool:
+            return any(
+                partition.high_watermark for topic in topics for partition in self.cluster.topic(topic)
+            )
+
+        tables = self._computed_tables(entry)
+        with suppress(AuthorizationError, UnknownTopicOrPartitionError):
+            if not tables or self.cluster.consumer_group(entry.name).offsets():
+                return
+            outputs = {self._planner.output(writer) for writer in self._planner.feeding(list(tables))}
+            early = tuple(
+                name
+                for name, writers in tables.items()
+                if any(has_records(self._planner.inputs(writer)) for writer in writers)
+            )
+            if early and has_records(set(self._planner.inputs(entry)) - outputs):
+                self.statuses.update(entry.name, lambda status: replace(status, early_tables=early))
+
+    def _check_lookups(self, entry: CatalogueEntry) -> None:
+        """Warn if a stream is joined with a table that lacks some of its earlier rows."""
+        for name, writers in self._computed_tables(entry).items():
+            if any(map(_skips_updates, writers)):
+                cause = "a nested query updates that table only once for each batch"
+            elif name in self.statuses.get(entry.name).early_tables:
+                cause = "until this query was created, that table was updated only once for each batch"
+            else:
+                continue
+            message = (
+                f"query {entry.name} looks up {name} as of each record's timestamp, but {cause}, so a record can "
+                f"find an older row or none. To match the latest rows, create a table that joins (SELECT * FROM {name})"
+            )
+            warn([ResultWarning(message, 0)])
 
     def _check_rules(self, entry: CatalogueEntry) -> None:
         """Warn if a query keeps rules of an earlier release that can make its result wrong."""
