@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 from streamlog.cli.failures import UsageError
 from streamlog.cli.suggestions import COMMANDS as COMMAND_ALIASES
 from streamlog.cli.suggestions import option_hint
-from streamlog.errors.wording import closest
+from streamlog.errors.wording import closest, did_you_mean
 
 if TYPE_CHECKING:
     from streamlog.cli.terminal import Terminal
@@ -131,8 +131,7 @@ class Parser(argparse.ArgumentParser):
         hint = option_hint(self.prog.partition(" ")[2], option)
         if hint is not None:
             return f"; {hint}"
-        near = closest(option, [name for name in self._option_string_actions if name.startswith("--")])
-        return f"; did you mean {near!r}?" if near else ""
+        return did_you_mean(option, [name for name in self._option_string_actions if name.startswith("--")])
 
     @property
     def subcommands(self) -> Sequence[str]:

@@ -64,7 +64,7 @@ from streamlog.errors import (
     TopicAlreadyExistsError,
     TopicDeletionDisabledError,
 )
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import invalid_argument, plural
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, ThreadedRuntime, call_all
 from streamlog.runtime.address_space import address_space_limit, limit_malloc_arenas, raise_mmap_threshold
@@ -290,13 +290,7 @@ class BrokerCluster:
             raise metadata_lost(self.directory)  # with a new metadata log, their logs would be orphans
         count = 1 if brokers is None else brokers
         if isinstance(count, bool) or not isinstance(count, int) or count < 1:
-            allowed = "an int >= 1"
-            raise ConfigError(
-                f"invalid brokers={brokers!r}: expected an integer >= 1",
-                option="brokers",
-                value=brokers,
-                allowed=allowed,
-            )
+            raise invalid_argument("brokers", brokers, "an integer >= 1", allowed="an int >= 1")
         records: list[Any] = [BrokerRegistered(broker_id, self.incarnation) for broker_id in range(count)]
         records.append(ControllerElected(CONTROLLER_ID, 1))
         self.metadata.call(AppendMetadata(records, 0, 0))

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from streamlog.errors import ConfigError
+from streamlog.errors.wording import invalid_argument
 
 Seconds = float | str | timedelta
 """A duration whose numbers are seconds."""
@@ -68,9 +69,7 @@ def in_unit_of(option: str, value: object) -> Any:
         return value
     if ms % unit_ms:
         allowed = f"a multiple of {format_duration(unit_ms)}"
-        raise ConfigError(
-            f"invalid {option}={value!r}: expected {allowed}", option=option, value=value, allowed=allowed
-        )
+        raise invalid_argument(option, value, allowed)
     return ms // unit_ms
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
+from streamlog.errors.protocol import ConfigError
+
 
 def plural(count: int, noun: str) -> str:
     """Format a count with its noun, as in '1 line' or '2,000 lines'."""
@@ -34,3 +36,18 @@ def closest(word: str, words: Iterable[str]) -> str | None:
 
     near = difflib.get_close_matches(word, list(words), n=1, cutoff=0.6)
     return near[0] if near else None
+
+
+def did_you_mean(word: str, words: Iterable[str]) -> str:
+    """Return a spelling suggestion to append to a message, or "" if none of `words` is similar enough."""
+    near = closest(word, words)
+    return f"; did you mean {near!r}?" if near else ""
+
+
+def invalid_argument(
+    option: str, value: object, expected: str, *, allowed: object = None, call: str = ""
+) -> ConfigError:
+    """Create the error "invalid OPTION=VALUE for CALL(): expected EXPECTED". `allowed` defaults to `expected`."""
+    where = f" for {call}()" if call else ""
+    message = f"invalid {option}={value!r}{where}: expected {expected}"
+    return ConfigError(message, option=option, value=value, allowed=allowed or expected)

@@ -20,7 +20,7 @@ from streamlog.backends.local.opening import open_cluster
 from streamlog.client.cluster.cluster import Cluster
 from streamlog.client.cluster.schemas import remote_registry, with_registry
 from streamlog.errors import ConfigError, StreamlogError
-from streamlog.errors.wording import closest, plural
+from streamlog.errors.wording import did_you_mean, plural
 from streamlog.testing.leaks import QUEUES_MS, all_brokers_running
 from streamlog.testing.observing import observing
 
@@ -116,10 +116,7 @@ def unused_fault_warnings(faults: Faults, cluster: Cluster) -> Iterator[str]:
             continue
         message = f"{fault!r}: no request in this test matched this fault"
         if fault.topic is not None and fault.topic not in topics:
-            near = closest(fault.topic, topics)
-            message += f", and topic {fault.topic!r} does not exist" + (
-                f"; did you mean {near!r}?" if near else ""
-            )
+            message += f", and topic {fault.topic!r} does not exist{did_you_mean(fault.topic, topics)}"
         yield message
 
 

@@ -35,11 +35,11 @@ from zlib import crc32
 
 from streamlog.errors import (
     ClosedError,
-    ConfigError,
     ForeignThreadError,
     IllegalStateError,
     SimulationStalledError,
 )
+from streamlog.errors.wording import invalid_argument
 from streamlog.runtime import Lock, TurnLock, Waiter
 from streamlog.runtime.clock import ManualClock
 from streamlog.testing.checkers import InvariantViolatedError
@@ -96,12 +96,7 @@ class Simulation:
     def __init__(self, seed: int = 0, *, stall_max_ms: int = 600_000) -> None:
         for name, given in (("seed", seed), ("stall_max_ms", stall_max_ms)):
             if isinstance(given, bool) or not isinstance(given, int):
-                raise ConfigError(
-                    f"invalid {name}={given!r} for Simulation(): expected an integer",
-                    option=name,
-                    value=given,
-                    allowed="an int",
-                )
+                raise invalid_argument(name, given, "an integer", allowed="an int", call="Simulation")
         self.seed = seed
         self.clock = ManualClock()
         self.clock.set_wall_ms(EPOCH_MS)

@@ -25,7 +25,7 @@ from streamlog.errors import (
     InvalidRequestError,
     UnsupportedOperationError,
 )
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import invalid_argument, plural
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -192,13 +192,7 @@ class KafkaAdmin:
         """Trigger a leader election (KIP-460)."""
         kinds = {"preferred": ElectionType.PREFERRED, "unclean": ElectionType.UNCLEAN}
         if election not in kinds:
-            allowed = "'preferred' or 'unclean'"
-            raise ConfigError(
-                f"invalid election={election!r}: expected {allowed}",
-                option="election",
-                value=election,
-                allowed=allowed,
-            )
+            raise invalid_argument("election", election, "'preferred' or 'unclean'")
         wanted = None
         if topic is not None:
             count = len(self._connection.topic(topic).partitions)

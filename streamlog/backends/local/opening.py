@@ -23,7 +23,7 @@ from streamlog.config import ClusterConfig
 from streamlog.config.cluster_config import REMEMBERED_OPTIONS
 from streamlog.core.cluster.cluster_image import OPEN_OPTIONS
 from streamlog.errors import ConfigError, StorageError
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import invalid_argument, plural
 from streamlog.runtime import WARNING, Logger, Runtime, forks
 from streamlog.storage.directory import ClusterDirectory, absolute
 from streamlog.storage.memory_directories import memory_directory
@@ -86,16 +86,9 @@ def open(
     """
     _check_sync(sync)
     if mode not in ("rw", "r"):
-        raise ConfigError(
-            f"invalid mode={mode!r}: expected 'rw' or 'r'", option="mode", value=mode, allowed="'rw' or 'r'"
-        )
+        raise invalid_argument("mode", mode, "'rw' or 'r'")
     if not isinstance(shared, bool) and shared != "guest":
-        raise ConfigError(
-            f"invalid shared={shared!r}: expected True, False or 'guest'",
-            option="shared",
-            value=shared,
-            allowed="a bool, or 'guest'",
-        )
+        raise invalid_argument("shared", shared, "True, False or 'guest'", allowed="a bool, or 'guest'")
     _check_runtime(runtime)
     parsed = ClusterConfig.from_options(options, config)
     remembered = parsed.remembered([*(config or ()), *options])
@@ -297,12 +290,7 @@ def discard_if_unused(cluster: Cluster) -> None:
 
 def _check_sync(sync: object) -> None:
     if sync not in SYNC_MODES:
-        raise ConfigError(
-            f"invalid sync={sync!r}: expected one of {', '.join(map(repr, SYNC_MODES))}",
-            option="sync",
-            value=sync,
-            allowed=SYNC_MODES,
-        )
+        raise invalid_argument("sync", sync, f"one of {', '.join(map(repr, SYNC_MODES))}", allowed=SYNC_MODES)
 
 
 def _checked_path(path: object) -> str:
@@ -332,12 +320,7 @@ def _checked_path(path: object) -> str:
 def _check_runtime(runtime: object) -> None:
     if runtime is not None and not hasattr(runtime, "clock"):  # also rejects the Simulation class itself
         allowed = "streamlog.testing.Simulation(seed=7), or None for real time"
-        raise ConfigError(
-            f"invalid runtime={runtime!r}: expected {allowed}",
-            option="runtime",
-            value=runtime,
-            allowed=allowed,
-        )
+        raise invalid_argument("runtime", runtime, allowed)
 
 
 def _warn_of_lag_in_messages(messages: int, stacklevel: int) -> None:

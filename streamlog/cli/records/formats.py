@@ -24,7 +24,7 @@ import msgspec
 from streamlog.cli.records.input_lines import terminator
 from streamlog.cli.records.templates import EXAMPLE, BadTemplate, from_kcat, parse_template
 from streamlog.cli.terminal import when
-from streamlog.errors.wording import closest, readable
+from streamlog.errors.wording import did_you_mean, readable
 from streamlog.files.json_records import STORED, DecodedRecord
 from streamlog.record import Record
 
@@ -50,8 +50,7 @@ def record_format(text: str) -> str:
         except BadTemplate as error:
             raise ArgumentTypeError(str(error)) from error
         return text
-    near = closest(text, CONSUME_FORMATS)
-    hint = f"; did you mean {near!r}?" if near else ""
+    hint = did_you_mean(text, CONSUME_FORMATS)
     raise ArgumentTypeError(
         f"invalid format {text!r}: expected {', '.join(CONSUME_FORMATS)}, or a template such as {EXAMPLE}{hint}"
     )

@@ -7,7 +7,7 @@ import re
 from typing import Final, NamedTuple
 
 from streamlog.cli.terminal import Terminal
-from streamlog.errors.wording import closest
+from streamlog.errors.wording import did_you_mean
 from streamlog.files.json_records import local_time_note, time_ms
 
 HELP: Final = (
@@ -61,8 +61,7 @@ def parse_start(text: str, allowed: str = HELP) -> Start:
         )
     timestamp_ms = time_ms(text)
     if timestamp_ms is None:
-        near = closest(text, ("earliest", "latest"))
-        hint = f"; did you mean {near!r}?" if near else ""
+        hint = did_you_mean(text, ("earliest", "latest"))
         raise argparse.ArgumentTypeError(f"invalid position {text!r}: expected {allowed}{hint}")
     return Start("timestamp", timestamp_ms, local_time_note(text, timestamp_ms))
 

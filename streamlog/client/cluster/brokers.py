@@ -10,7 +10,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from streamlog.config.durations import Duration, in_unit_of
-from streamlog.errors import BrokerIdNotRegisteredError, ConfigError, UnsupportedOperationError
+from streamlog.errors import BrokerIdNotRegisteredError, UnsupportedOperationError
+from streamlog.errors.wording import invalid_argument
 
 if TYPE_CHECKING:
     from streamlog.client.admin import BrokerControl
@@ -187,11 +188,8 @@ class BrokerHandle:
         """
         ms = in_unit_of("ms", ms)
         if isinstance(ms, bool) or not isinstance(ms, int) or not 0 <= ms <= 60_000:
-            raise ConfigError(
-                f"invalid ms={ms!r} for slow_disk(): expected an integer from 0 to 60000",
-                option="ms",
-                value=ms,
-                allowed="0 to 60000",
+            raise invalid_argument(
+                "ms", ms, "an integer from 0 to 60000", allowed="0 to 60000", call="slow_disk"
             )
         self._owner().slow_disk(self.id, ms)
 

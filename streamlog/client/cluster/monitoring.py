@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, cast
 
-from streamlog.errors import ConfigError
+from streamlog.errors.wording import invalid_argument
 from streamlog.metrics import Metrics
 
 if TYPE_CHECKING:
@@ -112,6 +112,4 @@ def _milliseconds(since: object) -> int:
     if since is None or (isinstance(since, int) and not isinstance(since, bool)):
         return since or 0
     allowed = "milliseconds since the epoch as an integer, or a datetime"
-    raise ConfigError(
-        f"invalid since={since!r}: expected {allowed}", option="since", value=since, allowed=allowed
-    )
+    raise invalid_argument("since", since, allowed)

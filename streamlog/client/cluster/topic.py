@@ -24,7 +24,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
     UnsupportedOperationError,
 )
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import invalid_argument, plural
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
@@ -207,12 +207,7 @@ class Partition(PartitionInfo):
         """
         checked_count("max_records", max_records)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
-            raise ConfigError(
-                f"invalid offset={offset!r}: expected an integer >= 0",
-                option="offset",
-                value=offset,
-                allowed="an int >= 0",
-            )
+            raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0")
         hosted = self._hosted()
         reader = self._backend.leader_of(hosted).reader
         readable = self._readable_view()

@@ -13,7 +13,8 @@ from streamlog.client.consuming.polled_list import PolledList
 from streamlog.client.retrying import retried
 from streamlog.client.suggestions import SuggestsNames, unknown_argument
 from streamlog.client.timeouts import milliseconds
-from streamlog.errors import ConfigError, IllegalStateError, StreamlogError
+from streamlog.errors import IllegalStateError, StreamlogError
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import K_co, OffsetAndTimestamp, Record, TopicPartition, V_co
 
 if TYPE_CHECKING:
@@ -348,12 +349,7 @@ class Consumer(SuggestsNames, Generic[K_co, V_co]):
         """
         assigned = self._assigned(partition)
         if isinstance(offset, bool) or not isinstance(offset, int) or offset < 0:
-            raise ConfigError(
-                f"invalid offset={offset!r} for seek(): expected an integer >= 0",
-                option="offset",
-                value=offset,
-                allowed="an int >= 0",
-            )
+            raise invalid_argument("offset", offset, "an integer >= 0", allowed="an int >= 0", call="seek")
         self._engine.seek(assigned, offset)
 
     @retried

@@ -23,6 +23,7 @@ from streamlog.errors import (
     NoOffsetForPartitionError,
     OffsetOutOfRangeError,
 )
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import OffsetAndMetadata, OffsetAndTimestamp, TopicPartition
 
 if TYPE_CHECKING:
@@ -66,12 +67,7 @@ def checked_partitions(partitions: Partitions | Iterable[Any]) -> list[TopicPart
 def checked_count(argument: str, count: object) -> int:
     """Validate a positive count. Raises ConfigError, naming the argument."""
     if isinstance(count, bool) or not isinstance(count, int) or count < 1:
-        raise ConfigError(
-            f"invalid {argument}={count!r}: expected an integer >= 1",
-            option=argument,
-            value=count,
-            allowed="an int >= 1",
-        )
+        raise invalid_argument(argument, count, "an integer >= 1", allowed="an int >= 1")
     return count
 
 

@@ -28,6 +28,7 @@ from weakref import WeakKeyDictionary
 
 from streamlog.client.consuming.consumer import Consumer, engine_of
 from streamlog.client.groups.consumer_group import ConsumerGroup
+from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.groups.handling import GroupRun
 from streamlog.client.groups.worker import GroupWorker, Handled, complete
 from streamlog.client.producing.checks import check_headers
@@ -336,12 +337,7 @@ def check_process(group: object, to: object, exactly_once: object) -> None:
         ("exactly_once", exactly_once, bool, "True or False"),
     ):
         if not isinstance(value, kind):
-            raise ConfigError(
-                f"invalid {option}={value!r:.80}: expected {allowed}",
-                option=option,
-                value=value,
-                allowed=allowed,
-            )
+            reject_argument(option, value, allowed)
 
 
 def results_of(result: object) -> list[Any]:

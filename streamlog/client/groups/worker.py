@@ -37,7 +37,7 @@ from streamlog.errors import (
     UnknownTopicOrPartitionError,
 )
 from streamlog.errors.redacting import describe_error
-from streamlog.errors.wording import plural
+from streamlog.errors.wording import invalid_argument, plural
 from streamlog.record import Record, TopicPartition
 from streamlog.runtime.limited_log import LimitedLog
 
@@ -85,11 +85,8 @@ class Run:
     ) -> None:
         """Raise ConfigError if `handler` or `workers` is invalid."""
         if isinstance(workers, bool) or not isinstance(workers, int) or not 1 <= workers <= WORKERS_MAX:
-            raise ConfigError(
-                f"invalid workers={workers!r}: expected an integer from 1 to {WORKERS_MAX}",
-                option="workers",
-                value=workers,
-                allowed=f"1 to {WORKERS_MAX}",
+            raise invalid_argument(
+                "workers", workers, f"an integer from 1 to {WORKERS_MAX}", allowed=f"1 to {WORKERS_MAX}"
             )
         if not callable(handler):
             raise ConfigError(

@@ -17,7 +17,7 @@ from numbers import Integral, Real
 from typing import Any, Final
 from uuid import UUID
 
-from streamlog.errors.wording import closest
+from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
 from streamlog.schemas.instances import fields_of_instance
 from streamlog.values.branches import Branch
@@ -289,8 +289,7 @@ class Checkers:
         fields = {field["name"]: field for field in definition["fields"]}
         for name in value:
             if name not in fields:
-                near = closest(str(name), list(fields))
-                hint = f"; did you mean {near!r}?" if near else ""
+                hint = did_you_mean(str(name), list(fields))
                 raise Misfit(f"{definition['name']} has no such field{hint}", str(name))
         completed = dict(value)
         for name, field in fields.items():

@@ -19,7 +19,7 @@ from google.protobuf import json_format, message_factory
 from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import DecodeError
 
-from streamlog.errors.wording import closest
+from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.expansion import Expansion, Nested
 from streamlog.schemas.formats.parsed import Codec
 from streamlog.values.numbers import PRECISION_MAX, decimal_from_bytes
@@ -299,8 +299,7 @@ def _fill(message: Any, value: Any) -> None:
     for name, item in value.items():
         field = descriptor.fields_by_name.get(name)
         if field is None:
-            near = closest(str(name), list(descriptor.fields_by_name))
-            hint = f"; did you mean {near!r}?" if near else ""
+            hint = did_you_mean(str(name), list(descriptor.fields_by_name))
             raise Misfit(f"{descriptor.full_name} has no such field{hint}", str(name))
         try:
             if item is not None:
