@@ -45,7 +45,6 @@ from streamlog.errors import (
     ReplicaNotAvailableError,
     StoreFullError,
     StreamlogError,
-    UnknownTopicOrPartitionError,
 )
 from streamlog.metrics import MetricsRegistry
 from streamlog.runtime import Runtime, Service
@@ -134,14 +133,7 @@ class Broker(RequestHandler):
 
                     self.force_enqueue(ForgetReplica(partition))  # fails the partition's parked requests
             topic = self.metadata.image.topic(name)
-            if not 0 <= number < len(topic.partitions):
-                raise UnknownTopicOrPartitionError(
-                    f"topic {name!r} has no partition {number}; valid partitions: 0 to "
-                    f"{len(topic.partitions) - 1}",
-                    topic=name,
-                    partition=number,
-                )
-            image = topic.partitions[number]
+            image = topic.partition(number)
             if self.deletions.is_doomed(image.log_id):
                 raise ReplicaNotAvailableError(
                     f"broker {self.id} is still deleting its previous replica of {name}-{number}",

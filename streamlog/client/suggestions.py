@@ -19,6 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from streamlog.config import TopicConfig
+from streamlog.config.options import is_known_option
 from streamlog.errors import ConfigError, UnknownNameError
 from streamlog.errors.wording import closest
 
@@ -246,16 +247,8 @@ def unknown_argument(
 def check_topic_options(method: Callable[..., Any], given: Mapping[str, object]) -> None:
     """Raise ConfigError, with a suggestion, if an extra keyword argument is not a topic option."""
     for name, value in given.items():
-        if name in ARGUMENTS[method.__name__] or not _is_topic_option(name):
+        if name in ARGUMENTS[method.__name__] or not is_known_option(TopicConfig, name):
             raise unknown_argument(method, {name: value}, [option.name for option in TopicConfig.options()])
-
-
-def _is_topic_option(name: str) -> bool:
-    try:
-        TopicConfig.dotted_names([name])
-    except ConfigError:
-        return False
-    return True
 
 
 def supported_names(names: Iterable[str], kind: type) -> list[str]:

@@ -423,3 +423,12 @@ def kafka_text(value: object) -> str:
     if isinstance(value, (tuple, list)):
         return ",".join(map(str, value))
     return str(value)
+
+
+def is_known_option(options: type[Role], name: str) -> bool:
+    """Return whether `options` accepts a name in either spelling, even one that has no effect."""
+    try:
+        options.dotted_names([name])
+    except ConfigError:
+        return False
+    return True

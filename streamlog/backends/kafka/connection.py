@@ -552,13 +552,7 @@ class Connection:
 
     def partition(self, topic: str, number: int) -> KafkaPartitionLog:
         """Return a partition. Raise UnknownTopicOrPartitionError if it does not exist."""
-        count = len(self.topic(topic).partitions)
-        if not 0 <= number < count:
-            raise UnknownTopicOrPartitionError(
-                f"topic {topic!r} has no partition {number}; valid partitions: 0 to {count - 1}",
-                topic=topic,
-                partition=number,
-            )
+        self.topic(topic).partition(number)
         return self.any_replica(topic, number)
 
     def any_replica(self, topic: str, number: int) -> KafkaPartitionLog:

@@ -343,14 +343,7 @@ class ClusterReader:
     def partition(self, topic: str, number: int) -> ReaderPartition:
         """Return a partition for reading and watching. Raises UnknownTopicOrPartitionError."""
         image = self.topic(topic)
-        if not 0 <= number < len(image.partitions):
-            raise UnknownTopicOrPartitionError(
-                f"topic {topic!r} has no partition {number}; valid partitions: 0 to "
-                f"{len(image.partitions) - 1}",
-                topic=topic,
-                partition=number,
-            )
-        log_id = image.partitions[number].log_id
+        log_id = image.partition(number).log_id
         partition = self._partitions.get(log_id)
         if partition is None:
             partition = self._partitions.setdefault(log_id, self.new_partition(image, number))

@@ -138,6 +138,17 @@ class TopicImage(msgspec.Struct, frozen=True, gc=False):
     def settings(self) -> TopicSettings:
         return TopicSettings(len(self.partitions), len(self.partitions[0].targets), self.config)
 
+    def partition(self, number: int) -> PartitionImage:
+        """Return a partition's metadata. Raises UnknownTopicOrPartitionError."""
+        count = len(self.partitions)
+        if not 0 <= number < count:
+            raise UnknownTopicOrPartitionError(
+                f"topic {self.name!r} has no partition {number}; valid partitions: 0 to {count - 1}",
+                topic=self.name,
+                partition=number,
+            )
+        return self.partitions[number]
+
     def altered(self, **changes: Any) -> "TopicImage":
         """Return a copy with some fields changed, which keeps the original settings."""
         topic, original = msgspec.structs.replace(self, **changes), self.original or self.settings
@@ -336,14 +347,7 @@ class ClusterImage:
     def partition(self, name: str, number: int) -> PartitionImage:
         """Return a partition's metadata. Raises UnknownTopicOrPartitionError."""
         topic = self.topics.get(name) or self.topic(name)
-        partitions = topic.partitions
-        if not 0 <= number < len(partitions):
-            raise UnknownTopicOrPartitionError(
-                f"topic {name!r} has no partition {number}; valid partitions: 0 to {len(partitions) - 1}",
-                topic=name,
-                partition=number,
-            )
-        return partitions[number]
+        return topic.partition(number)
 
     def partitions(self) -> Iterator[tuple[TopicImage, int, PartitionImage]]:
         """Yield all partitions, with topics in creation order."""

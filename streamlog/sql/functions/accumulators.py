@@ -24,9 +24,9 @@ from streamlog.sql.functions.numeric import nan_last
 from streamlog.sql.functions.types import SqlType, text_of
 from streamlog.sql.typedefs import Column, SqlValue
 from streamlog.streams.rows.expressions import Selector
-from streamlog.streams.rows.group_reduce import COUNT, SUM, reduce_groups
 from streamlog.streams.rows.typedefs import AggregateState, Partial
 from streamlog.streams.steps.aggregates import Aggregate, Partials, _Max, _Min, halves
+from streamlog.streams.steps.aggregates.functions import _Count
 from streamlog.streams.steps.aggregates.members import DistinctCount, OfSorted, RetractableDistinctCount
 from streamlog.streams.steps.aggregates.sorted_values import SortedValues
 from streamlog.values.identity import identity
@@ -179,30 +179,8 @@ class RetractableList(Aggregate):
         return rest
 
 
-class CountValues(Aggregate):
-    """The number of non-NULL values."""
-
-    name = "count"
-    commutes = True
-
-    def gather(self, values: list[SqlValue]) -> int:
-        return len(values)
-
-    def gather_all(self, groups: list[int], count: int, column: Column) -> list[Partial]:
-        return reduce_groups(COUNT, groups, count, column)
-
-    def combine_all(self, groups: list[int], count: int, partials: Sequence[Partial]) -> list[Partial]:
-        return reduce_groups(SUM, groups, count, partials)
-
-    def join_all(self, states: list[AggregateState], partials: list[Partial]) -> list[AggregateState]:
-        pairs = zip(states, partials, strict=True)
-        return [old if new is None else new if old is None else old + new for old, new in pairs]
-
-    def join(self, state: int | None, partial: int) -> int:
-        return partial if state is None else state + partial
-
-    def remove(self, state: int | None, partial: int) -> int:
-        return (state or 0) - partial
+class CountValues(_Count):
+    """The number of non-NULL values. It needs a class of its own, because `_Count` itself counts rows."""
 
 
 class Distinct(Aggregate):

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import Record, connectors
+from streamlog.client.cluster.letters import ERROR_HEADER
 from streamlog.errors import StreamlogError
 from streamlog.runtime import Runtime
 from streamlog.ui.browsing.values import decode, preview
@@ -29,7 +30,6 @@ LETTERS_MAX: Final = 10_000
 EXAMPLES_MAX: Final = 10
 FACT_BYTES_MAX: Final = 16_000
 """Enough for streamlog's tracebacks. Other programs may write longer ones."""
-_ERROR_HEADER: Final = re.compile(r"__(?:connect|streams)\.errors\.(.+)")
 _CONNECT_NAMES: Final = {
     "exception.class.name": "exception",
     "exception.message": "message",
@@ -85,7 +85,7 @@ class ContentsSample(msgspec.Struct, frozen=True):
 
 def error_facts(record: Record) -> dict[str, str]:
     """Return the error headers of a dead letter, under the names that streams applications give them."""
-    matches = ((_ERROR_HEADER.fullmatch(name), value) for name, value in record.headers)
+    matches = ((ERROR_HEADER.fullmatch(name), value) for name, value in record.headers)
     return {
         _CONNECT_NAMES.get(match[1], match[1]): (value or b"")[:FACT_BYTES_MAX].decode(errors="replace")
         for match, value in matches

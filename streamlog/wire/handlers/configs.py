@@ -20,6 +20,7 @@ from streamlog.cluster.remote_clients.serving_clients import (
 from streamlog.cluster.share_groups import group_names
 from streamlog.config import ClusterConfig, Option, TopicConfig
 from streamlog.config.cluster_config import TOPIC_DEFAULTS
+from streamlog.config.options import is_known_option
 from streamlog.config.share_config import ShareGroupConfig
 from streamlog.errors import ConfigError, InvalidRequestError, StreamlogError, UnsupportedVersionError
 from streamlog.wire.handlers import error_messages
@@ -324,14 +325,9 @@ def _without_unknown_resets(
 ) -> Changes:
     """Drop resets of unknown options. Kafka accepts them, and cleanup scripts rely on that."""
 
-    def is_unknown(name: str) -> bool:
-        try:
-            options.dotted_names([name])
-        except ConfigError:
-            return True
-        return False
-
-    return {name: value for name, value in changes.items() if value is not None or not is_unknown(name)}
+    return {
+        name: value for name, value in changes.items() if value is not None or is_known_option(options, name)
+    }
 
 
 def _alter(

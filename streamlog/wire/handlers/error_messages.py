@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.config import TopicConfig
 from streamlog.config.option_rules import Choice, Flag, Integer, Real, Rule, Words
+from streamlog.config.options import is_known_option
 from streamlog.errors import (
     ConfigError,
     ElectionNotNeededError,
@@ -181,21 +182,13 @@ def _topic_config(error: ConfigError) -> str:
         else ""
     )
     option = next((option for option in TopicConfig.options() if name in (option.name, option.dotted)), None)
-    if option is None and not _is_known(str(name)):
+    if option is None and not is_known_option(TopicConfig, str(name)):
         return f"Unknown topic config name: {_short(name)}{hint}"
     dotted = name if option is None else option.dotted
     if value is None:
         return f"Null value not supported for topic configs: {_short(dotted)}"
     reason = None if option is None else _invalid_value(option.dotted, option.rule, str(value))
     return f"Invalid value {_short(value)} for configuration {_short(dotted)}: {reason + hint if reason else error}"
-
-
-def _is_known(name: str) -> bool:
-    try:
-        TopicConfig.dotted_names([name])
-    except ConfigError:
-        return False
-    return True
 
 
 def _invalid_value(option: str, rule: Rule, value: str) -> str | None:

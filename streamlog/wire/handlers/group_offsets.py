@@ -13,7 +13,7 @@ from streamlog.wire.handlers.topic_ids import UNKNOWN
 from streamlog.wire.protocol.codec import Message
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Mapping
 
 NO_OFFSET: Final = -1
 
@@ -71,6 +71,11 @@ def committed(request: Message, errors: Mapping[TopicPartition, StreamlogError |
             return UnknownTopicIdError.code
         return 0 if error is None else error.code
 
+    return partition_codes(request, code)
+
+
+def partition_codes(request: Message, code: Callable[[str, int], int]) -> Message:
+    """Build a response that has only an error code for each partition of the request."""
     return {
         "topics": [
             {

@@ -18,6 +18,7 @@ from streamlog.errors import GroupIdNotFoundError, InvalidRequestError, Streamlo
 from streamlog.record import TopicPartition
 from streamlog.wire.handlers.authorized_operations import OPERATIONS_OMITTED, authorized_operations
 from streamlog.wire.handlers.exchange import Exchange
+from streamlog.wire.handlers.group_offsets import partition_codes
 from streamlog.wire.handlers.membership import submit_group_event
 from streamlog.wire.handlers.share_groups import call_share_group, listed_share_groups, share_group_view
 from streamlog.wire.protocol.codec import Message
@@ -160,25 +161,7 @@ def offset_delete(exchange: Exchange) -> None:
     ]
 
     def deleted(reply: OffsetDeleteReply) -> Message:
-        return {
-            "topics": [
-                {
-                    "name": topic["name"],
-                    "partitions": [
-                        {
-                            "partition_index": partition["partition_index"],
-                            "error_code": getattr(
-                                reply.errors.get(TopicPartition(topic["name"], partition["partition_index"])),
-                                "code",
-                                0,
-                            ),
-                        }
-                        for partition in topic["partitions"]
-                    ],
-                }
-                for topic in request["topics"]
-            ]
-        }
+        return partition_codes(request, lambda *tp: getattr(reply.errors.get(TopicPartition(*tp)), "code", 0))
 
     event = OffsetDelete(token=0, partitions=tuple(partitions))
     submit_group_event(
