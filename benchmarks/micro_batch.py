@@ -86,7 +86,6 @@ def rows(count: int) -> list[tuple[str, float]]:
     v2_headers = seal_v2_columns(keys, values, timestamps=TIMESTAMP, headers=headers)
     add("v2 records(), headers", lambda: v2_headers.records("t", 0))
     add("columnar to_v2", columnar.to_v2)
-    add("v2 to_columnar", v2.to_columnar)
     return measured
 
 

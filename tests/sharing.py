@@ -2,12 +2,30 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import os
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
 
 import streamlog
-from streamlog.backends.local.opening import open_guest
+from streamlog.backends.local.opening import _checked_path, _open_shared
+from streamlog.config import ClusterConfig
+from streamlog.runtime import Runtime
+
+
+def open_guest(
+    path: str | os.PathLike[str],
+    *,
+    brokers: int | None = None,
+    sync: str | None = None,
+    config: Mapping[str, Any] | None = None,
+    runtime: Runtime | None = None,
+    **options: Any,
+) -> streamlog.Cluster:
+    """Open a shared directory as if from another process, with the owner's options."""
+    parsed = ClusterConfig.from_options(options, config)
+    given = ClusterConfig.overrides({**(config or {}), **options})
+    return _open_shared(_checked_path(path), "guest", brokers, sync, parsed, runtime, given)
 
 
 @contextmanager

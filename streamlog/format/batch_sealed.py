@@ -27,7 +27,6 @@ from streamlog.format.batch_columnar import (
 from streamlog.format.batch_header import (
     BODY_START,
     CODEC_MASK,
-    CONTROL,
     CRC_START,
     DELETE_HORIZON,
     LENGTH_END,
@@ -215,12 +214,6 @@ class Batch(BatchHeader, frozen=True, gc=False):
     def to_v2(self) -> Batch:
         """Return the batch in Kafka's layout, as needed on the wire."""
         return self if self.magic == MAGIC_V2 else self._in_layout(MAGIC_V2)
-
-    def to_columnar(self) -> Batch:
-        """Return the batch in the columnar layout. Control batches always keep Kafka's layout."""
-        if self.magic == MAGIC_COLUMNAR or self.attributes & CONTROL:
-            return self
-        return self._in_layout(MAGIC_COLUMNAR)
 
     def retain(self, indexes: Sequence[int], delete_horizon_ms: int | None = None) -> Batch:
         """Return a compacted copy that has only the records at `indexes`, which must be ascending.

@@ -190,7 +190,6 @@ class TopologyDriver:
         """
         if topic not in self._cluster.topics:
             return []
-        found: list[Record] = []
         with self._cluster.consumer(isolation_level="read_committed", stop_at_end=True) as reader:
             partitions = [TopicPartition(topic, number) for number in range(len(self._cluster.topic(topic)))]
             reader.assign(partitions)

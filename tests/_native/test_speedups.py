@@ -17,6 +17,7 @@ from streamlog.format import batch, batch_sealed, batch_v2
 from streamlog.format.batch_header import MAGIC_COLUMNAR
 from streamlog.format.compression import Codec
 from tests._native.samples import ITEMS, columns, outcome
+from tests.format.layouts import to_columnar
 
 needs_it = pytest.mark.skipif(speedups is None, reason="not built: no compiler, or STREAMLOG_PURE_PYTHON")
 
@@ -186,7 +187,7 @@ def test_extension_does_not_leak_memory(streamlog_cluster):
                     one.records("t", 0)
                     speedups.decode_v2(one.payload[40:], one.record_count)
                     speedups.decode_v2(one.payload[40:-1] + b"\x7f", one.record_count)
-                in_v2.to_columnar().to_v2()
+                to_columnar(in_v2).to_v2()
                 producer.send("t", b"v", key=b"k" * 40)
 
     calls(5000)  # fills the free lists of 4,096 records and futures

@@ -11,7 +11,7 @@ import time
 import pytest
 
 import streamlog
-from streamlog.testing.fuzz.job_queue import committed
+from streamlog.testing import read_records
 from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
 from tests.acceptance.queue_worker import DEAD_LETTERS, DELIVERY_LIMIT, JOBS, is_drained, queue_of
 from tests.acceptance.shared_directory import PROGRESS_SECONDS_MAX, ROOT
@@ -62,7 +62,7 @@ class Trial:
         """Compare the notes with the topics, and return the dead jobs."""
         with streamlog.open(self.path) as cluster:
             assert is_drained(queue_of(cluster))
-            jobs, letters = committed(cluster, JOBS), committed(cluster, DEAD_LETTERS)
+            jobs, letters = read_records(cluster, JOBS), read_records(cluster, DEAD_LETTERS)
         with streamlog.open(self.path, mode="r") as cluster:
             assert cluster.verify().is_sound
         assert set(self.jobs("sent")) <= {job.value for job in jobs}

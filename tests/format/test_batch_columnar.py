@@ -15,6 +15,7 @@ from streamlog.format.batch import (
 )
 from streamlog.format.batch_columnar import CONSTANT_RECORDS_MAX, encode_columns
 from tests.batch_samples import T, forge, sample
+from tests.format.layouts import to_columnar
 
 
 def test_golden_columnar_bytes() -> None:
@@ -103,4 +104,4 @@ def test_many_equal_records() -> None:
     count = CONSTANT_RECORDS_MAX + 1
     batch = seal_columnar(None, [None] * count, timestamps=T)
     assert len(batch.columns().values) == count
-    assert len(seal_v2_columns(None, [None] * 10, timestamps=T).to_columnar().payload) == 46
+    assert len(to_columnar(seal_v2_columns(None, [None] * 10, timestamps=T)).payload) == 46

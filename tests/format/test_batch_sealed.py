@@ -24,6 +24,7 @@ from streamlog.format.batch import (
 from streamlog.format.batch_header import TRANSACTIONAL
 from streamlog.format.batch_sealed import assemble, encode_body
 from tests.batch_samples import BAD, T, both_layouts, counts, forge, same_header, sample
+from tests.format.layouts import to_columnar
 
 header_strategy = st.tuples(st.text(max_size=4), st.none() | st.binary(max_size=8))
 bytes_strategy = st.none() | st.binary(max_size=20)
@@ -95,13 +96,13 @@ def batches(draw: st.DrawFn) -> Batch:
 def test_entries_are_the_keys_and_values_of_the_records(batch: Batch, behind: int) -> None:
     start_offset = batch.base_offset + behind
     expected = [(record.key, record.value) for record in batch.records("t", 1, start_offset)]
-    assert list(batch.entries(start_offset)) == list(batch.to_columnar().entries(start_offset)) == expected
+    assert list(batch.entries(start_offset)) == list(to_columnar(batch).entries(start_offset)) == expected
 
 
 @settings(max_examples=200)
 @given(batches())
 def test_v2_to_columnar_to_v2(batch: Batch) -> None:
-    columnar = batch.to_columnar()
+    columnar = to_columnar(batch)
     assert columnar.magic == MAGIC_COLUMNAR and parse_batch(columnar.encode()) == columnar
     assert same_header(columnar, batch)
     assert columnar.records("t", 1) == batch.records("t", 1) == records_of(columnar.encode(), "t", 1)
@@ -109,7 +110,7 @@ def test_v2_to_columnar_to_v2(batch: Batch) -> None:
     back = columnar.to_v2()
     assert back.magic == MAGIC_V2 and same_header(back, batch)
     assert back == batch  # byte for byte
-    assert columnar.to_columnar() is columnar and batch.to_v2() is batch
+    assert to_columnar(columnar) is columnar and batch.to_v2() is batch
     for start in (batch.base_offset, batch.base_offset + 3, batch.last_offset, batch.next_offset):
         wanted = [record for record in batch.records("t", 1) if record.offset >= start]
         for layout in (batch, columnar):
@@ -122,7 +123,7 @@ def test_retain(batch: Batch, data: st.DataObject) -> None:
     kept = [index for index in range(batch.record_count) if data.draw(st.booleans())]
     horizon = data.draw(st.none() | st.integers(0, 2**45))
     before = batch.records("t", 0)
-    for source in (batch, batch.to_columnar()):
+    for source in (batch, to_columnar(batch)):
         after = parse_batch(source.retain(kept, horizon).encode())
         assert after.records("t", 0) == [before[index] for index in kept]
         for name in (
@@ -159,7 +160,7 @@ def test_delete_horizon_does_not_change_record_timestamps() -> None:
 
 def test_control_batch_stays_in_kafka_layout() -> None:
     marker = control_batch(ControlType.COMMIT, producer_id=1, producer_epoch=0, timestamp=T)
-    assert marker.to_columnar() is marker
+    assert to_columnar(marker) is marker
     assert sample("v2", 1).control_record().kind == ControlType.UNKNOWN
     stamped = marker.retain([0], delete_horizon_ms=T + 5)
     assert stamped.is_control and stamped.control_record().kind == ControlType.COMMIT
@@ -205,7 +206,7 @@ def test_corruption_without_crc_check_raises_only_expected_errors(
 
     A flipped bit can select a codec that is not installed, which is indistinguishable from valid data.
     """
-    broken = bytearray((batch.to_columnar() if columnar else batch).encode())
+    broken = bytearray((to_columnar(batch) if columnar else batch).encode())
     for _ in range(data.draw(st.integers(1, 4))):
         broken[data.draw(st.integers(0, len(broken) - 1))] = data.draw(st.integers(0, 255))
     damaged = bytes(broken)
@@ -214,7 +215,7 @@ def test_corruption_without_crc_check_raises_only_expected_errors(
         lambda: parse_batch(damaged, check_crc=False).records("t", 0),
         lambda: parse_batch(damaged, check_crc=False).columns(),
         lambda: parse_batch(damaged, check_crc=False).to_v2(),
-        lambda: parse_batch(damaged, check_crc=False).to_columnar(),
+        lambda: to_columnar(parse_batch(damaged, check_crc=False)),
         lambda: parse_batch(damaged, check_crc=False).with_codec(Codec.GZIP),
         lambda: parse_batch(damaged, check_crc=False).control_record(),
         lambda: retain_half(parse_batch(damaged, check_crc=False)),

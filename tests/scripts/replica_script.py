@@ -351,7 +351,7 @@ class ReplicaScript:
             if partition is not None and partition.leadership is None and partition.leader_id >= 0:
                 fetcher = peers.fetcher(follower_id, partition.leader_id, ("t", number))
                 if fetcher is not None:
-                    fetcher.mark(("t", number))
+                    fetcher.marks["t", number] = None
                     sources[id(fetcher)] = fetcher
         has_fetched = False
         for fetcher in sources.values():

@@ -9,7 +9,6 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from streamlog.backends.local.opening import open_guest
 from streamlog.broker.partitions.event_stores import EventStores
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
@@ -18,6 +17,7 @@ from streamlog.testing import Simulation
 from streamlog.testing.checkers import InvariantViolatedError
 from streamlog.testing.fuzz.options import draw
 from streamlog.testing.fuzz.workload import run
+from tests.sharing import open_guest
 from tests.sim.other_clients import OTHER_CLIENTS
 
 KEYS = ("a", "b", "d")

@@ -12,11 +12,11 @@ from collections import Counter, defaultdict
 
 import pytest
 
-from streamlog.backends.local.opening import open_guest
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing.memory import memory_transport
 from streamlog.errors import StreamlogError
 from streamlog.testing import Simulation
+from tests.sharing import open_guest
 
 ROLES = ("single", "unsafe", "transactions", "copier", "copier", "member", "member")
 WRITERS = ROLES[:3]

@@ -223,21 +223,6 @@ def open_as_owner(
     return _open_shared(text, "server" if takes_over else "benchmark", brokers, sync, parsed, None, given)
 
 
-def open_guest(
-    path: str | os.PathLike[str],
-    *,
-    brokers: int | None = None,
-    sync: str | None = None,
-    config: Mapping[str, Any] | None = None,
-    runtime: Runtime | None = None,
-    **options: Any,
-) -> Cluster:
-    """Open a shared directory as if from another process, with the owner's options. For tests."""
-    parsed = ClusterConfig.from_options(options, config)
-    given = ClusterConfig.overrides({**(config or {}), **options})
-    return _open_shared(_checked_path(path), "guest", brokers, sync, parsed, runtime, given)
-
-
 def _open_shared(
     text: str,
     role: str,

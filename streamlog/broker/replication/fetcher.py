@@ -108,10 +108,6 @@ class ReplicaFetcher:
 
     # -- marking, from any thread ----------------------------------------------------------------------------
 
-    def mark(self, key: Key) -> None:
-        """Record that the leader may have new data for a partition."""
-        self.marks[key] = None
-
     def wake(self) -> None:
         """Wake the fetcher's thread to process the marks."""
         self._service.wake()

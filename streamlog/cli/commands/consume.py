@@ -28,6 +28,7 @@ from streamlog.cli.failures import CommandError, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
 from streamlog.cli.opening import is_url, partitions_of, reading, topic_of, writing
+from streamlog.cli.progress import ProgressBar
 from streamlog.cli.records.duplicates import PrintedDuplicates
 from streamlog.cli.records.formats import CONSUME_FORMATS, make_format, record_format
 from streamlog.cli.records.offsets import END_HELP, HELP, Start, note_local_times, parse_end, parse_start
@@ -169,7 +170,7 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             consumer,
             terminal.progress("consuming", total, "records")
             if not terminal.is_terminal
-            else _no_bar() as progress,
+            else ProgressBar() as progress,
         ):
             duplicates = PrintedDuplicates(cluster, arguments.group, arguments.follow)
             consumption = Consumption(
@@ -195,12 +196,6 @@ def _decoded(cluster: Any, records: list[Record]) -> list[Record]:
         ]
     except UnsupportedOperationError as error:
         raise CommandError(f"{error}; or use --no-decode to print the stored bytes") from None
-
-
-def _no_bar() -> Any:
-    from streamlog.cli.progress import ProgressBar
-
-    return ProgressBar()
 
 
 def _check(arguments: argparse.Namespace) -> None:

@@ -6,7 +6,7 @@
 Columns (`Consumer.poll_columns`) bypass the buffer. If a call fetches more columns than it returns, the rest
 are kept for the next call that requests the same fields. Any other call fetches those records again.
 
-Invariants (checked by `_check`):
+Invariants:
  1. position <= fetch_offset, and the buffer holds exactly the visible records in [position, fetch_offset).
  2. The position moves only by delivering records, by seeking, or by skipping offsets with no visible record.
  3. Each batch is decoded once, unless the application alternates between records and columns.
@@ -336,13 +336,6 @@ class AssignedPartition:
         """Stop delivering records. Replacing the buffer also stops an iterator that is reading it."""
         self.paused = True
         self.buffer, self.next_index = self.buffer[self.next_index :], 0
-
-    def _check(self) -> None:
-        assert self.position <= self.fetch_offset, self
-        assert 0 <= self.next_index <= len(self.buffer), self
-        if self.kept is not None:
-            assert not self.buffered and self.position == self.fetch_offset, self
-            assert self.position <= self.kept.columns.offsets[self.kept.start], self
 
 
 def iterate_records(

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.errors import InvalidRecordStateError, StreamlogError
 from streamlog.testing.queue_checkers import JobsFinishOnce, ScheduledOnce
+from streamlog.testing.records import read_records
 from streamlog.testing.simulation import report_violation
 
 if TYPE_CHECKING:
@@ -181,14 +182,7 @@ class JobQueue:
     def verify(self) -> None:
         """Compare what the clients observed with the topics."""
         if not self._workload.without >= WORKERS:
-            jobs, letters = (committed(self._workload.cluster, topic) for topic in (JOBS, DEAD_LETTERS))
+            jobs, letters = (read_records(self._workload.cluster, topic) for topic in (JOBS, DEAD_LETTERS))
             self._schedule.on_drained(jobs)
             self._jobs.on_drained(jobs, letters)
             self._counts["dead jobs"] += len(letters)
-
-
-def committed(cluster: Any, topic: str) -> list[Any]:
-    """Read all committed records of a topic."""
-    with cluster.consumer(isolation_level="read_committed", stop_at_end=True) as consumer:
-        consumer.assign([(topic, number) for number in range(len(cluster.topic(topic)))])
-        return list(consumer)

@@ -216,9 +216,8 @@ class Pipeline:
                 found += records
                 self._workload._on_read(records)
                 self._checker().on_copies(records)
-                if not consumer.at_end:
-                    continue
-                break
+                if consumer.at_end:
+                    break
         return found
 
     def _describe_open_transactions(self) -> str:

@@ -215,9 +215,6 @@ class Workload:
         self.simulation.note(f"{what}: {_brief(result)}")
         return result
 
-    def _is_done(self) -> bool:
-        return self.is_finished
-
     # -- clients ---------------------------------------------------------------------------------------------
 
     def _produce(self, rng: random.Random, number: int, topic: str, acks: Any) -> None:
@@ -283,7 +280,7 @@ class Workload:
                         self._attempt("commit", consumer.commit)
                     elif records is None:
                         self.simulation.sleep(0.1)
-                    if self._is_done():
+                    if self.is_finished:
                         break
             finally:
                 self._attempt("leave", consumer.close)

@@ -12,6 +12,14 @@ from streamlog.errors import DeserializationError, OffsetOutOfRangeError
 from streamlog.record import Record
 
 
+def check_invariants(assigned: AssignedPartition) -> None:
+    assert assigned.position <= assigned.fetch_offset, assigned
+    assert 0 <= assigned.next_index <= len(assigned.buffer), assigned
+    if assigned.kept is not None:
+        assert not assigned.buffered and assigned.position == assigned.fetch_offset, assigned
+        assert assigned.position <= assigned.kept.columns.offsets[assigned.kept.start], assigned
+
+
 @pytest.fixture
 def assigned(cluster: Cluster, single: Topic) -> AssignedPartition:
     """An assigned partition with 100 records in batches of 10."""
@@ -84,7 +92,7 @@ def test_any_sequence_of_steps_returns_each_record_once(
             if not assigned.buffered:
                 fetch(cluster, assigned, rng.choice([1, 500, 10**6]))
             got += [record.offset for record in assigned.take(rng.randrange(1, 15), None, None)]
-            assigned._check()
+            check_invariants(assigned)
             assert assigned.position == (got[-1] + 1 if got else start)
         assert got == list(range(start, 100))
 
@@ -100,7 +108,7 @@ def test_records_that_are_put_back_are_returned_first(cluster: Cluster, assigned
             assert [record.offset for record in taken] == list(range(start, start + count))
             uncommitted_from = assigned.uncommitted_from
             assigned.put_back(taken)
-            assigned._check()
+            check_invariants(assigned)
             assert assigned.position == start
             assert assigned.has_uncommitted == (start > 10) and uncommitted_from == 10
         assigned.take(count, None, None)

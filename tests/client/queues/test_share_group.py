@@ -10,12 +10,12 @@ import pytest
 
 import streamlog
 from streamlog import errors
-from streamlog.backends.local.opening import open_guest
 from streamlog.client.cluster.internals import backend_of
 from streamlog.cluster.sharing import link
 from streamlog.connectors import resend
 from streamlog.core.share.schedule_topic import schedule_name
 from streamlog.testing import MovingClock, Simulation
+from tests.sharing import open_guest
 from tests.waiting import until
 
 

@@ -8,10 +8,10 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors
-from streamlog.backends.local.opening import open_guest
 from streamlog.connectors.running import standby
 from streamlog.errors import ConnectorError, IllegalStateError
 from tests.connectors.conftest import values
+from tests.sharing import open_guest
 from tests.waiting import until
 
 

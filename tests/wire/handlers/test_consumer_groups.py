@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 import streamlog
-from streamlog.backends.local.opening import open_guest
 from streamlog.errors import InconsistentGroupProtocolError, NonEmptyGroupError
 from streamlog.testing import Faults
+from tests.sharing import open_guest
 from tests.waiting import until
 from tests.wire.consumer_group import WireGroup
 from tests.wire.wire_client import WireClient

@@ -7,11 +7,11 @@ from contextlib import ExitStack
 import pytest
 
 import streamlog
-from streamlog.backends.local.opening import open_guest
 from streamlog.errors import GroupAuthorizationError, StreamProcessingError
 from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.streams.running import writers
 from streamlog.streams.running.main_loop import opened, release_results, step
+from tests.sharing import open_guest
 from tests.waiting import until
 
 START_MS = 1_700_000_040_000

@@ -12,11 +12,11 @@ from types import SimpleNamespace
 import pytest
 
 import streamlog
-from streamlog.backends.local.opening import open_guest
 from streamlog.errors import GroupAuthorizationError, SqlError, StreamProcessingError
 from streamlog.sql.functions.registry import FUNCTIONS
 from streamlog.sql.persistent.workers import catch_up, worker
 from streamlog.sql.persistent.workers.query_group import QueryGroup
+from tests.sharing import open_guest
 from tests.waiting import until
 
 COUNT = "TABLE per_page AS SELECT page, COUNT(*) AS n FROM clicks GROUP BY page"

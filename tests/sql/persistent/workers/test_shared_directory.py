@@ -10,9 +10,9 @@ from random import Random
 import pytest
 
 import streamlog
-from streamlog.backends.local.opening import open_guest
 from streamlog.errors import SqlError
 from tests.cli.conftest import ENVIRONMENT
+from tests.sharing import open_guest
 from tests.waiting import until
 
 SCHEMA = """
