@@ -147,13 +147,6 @@ def verify_environment(
     return report
 
 
-def verify_log(environment: Environment, log_id: int, compacted: bool = False) -> list[Problem]:
-    """Verify one log and return its problems, if any."""
-    report = check_structure(environment, compacted=[log_id] if compacted else ())
-    check_bodies(environment, report, log_id)
-    return [problem for problem in report.problems if problem.log_id == log_id]
-
-
 # -- structure -----------------------------------------------------------------------------------------------
 
 
@@ -430,21 +423,13 @@ def _slices(
 # -- dumping, rebuilding -------------------------------------------------------------------------------------
 
 
-def dump(
-    environment: Environment, log_id: int, start_offset: int = 0, end_offset: int | None = None
-) -> Iterator[Dumped]:
-    """Yield the stored batches that end in [start_offset, end_offset), including corrupt ones.
-
-    No snapshot is held while the caller processes a batch.
-    """
-    for slice_ in dump_slices(environment, log_id, start_offset, end_offset):
-        yield from slice_
-
-
 def dump_slices(
     environment: Environment, log_id: int, start_offset: int, end_offset: int | None
 ) -> Iterator[list[Dumped]]:
-    """Yield the batches of `dump` in lists of a few MB, each read in its own snapshot."""
+    """Yield the stored batches that end in [start_offset, end_offset), including corrupt ones.
+
+    They come in lists of a few MB. No snapshot is held while the caller processes a list.
+    """
     for slice_ in _slices(
         environment, log_id, start_offset, CHECKPOINT_BASE if end_offset is None else end_offset
     ):

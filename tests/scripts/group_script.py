@@ -205,7 +205,7 @@ class GroupScript:
 
     def do_fetch(self, command: Command) -> Iterator[str]:
         for word in command.arguments:
-            committed = self.machine.committed(*_partition(word))
+            committed = self.machine.all_committed().get(_partition(word))
             yield f"{word} = {'none' if committed is None else committed.offset}"
 
     def do_delete_offsets(self, command: Command) -> Iterable[str]:

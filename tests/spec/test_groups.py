@@ -170,7 +170,7 @@ def test_1_commit_validates_member_instance_generation_and_state_in_that_order()
     for member, generation, instance, error in cases:
         reply = group.commit(member, generation, instance=instance)
         assert type(reply) is error, f"{member} {generation} {instance}: {reply!r}"
-    assert group.machine.committed("orders", 0) is None
+    assert group.machine.all_committed().get(TopicPartition("orders", 0)) is None
 
 
 def test_1_preparing_group_accepts_commits_of_its_generation() -> None:
@@ -181,7 +181,7 @@ def test_1_preparing_group_accepts_commits_of_its_generation() -> None:
     assert group.machine.state is State.PREPARING_REBALANCE
     assert accepted(group.commit(member_id, 1, offset=7))
     assert isinstance(group.commit(member_id, 0), IllegalGenerationError)
-    assert group.machine.committed("orders", 0) == OffsetAndMetadata(7)
+    assert group.machine.all_committed().get(TopicPartition("orders", 0)) == OffsetAndMetadata(7)
 
 
 def test_1_commit_with_a_generation_to_an_unknown_group_is_rejected() -> None:
@@ -209,7 +209,7 @@ def test_3_any_offset_is_stored(offset: int) -> None:
     group = Group()
     group.commit(offset=5)
     assert accepted(group.commit(offset=offset))
-    assert group.machine.committed("orders", 0) == OffsetAndMetadata(offset)
+    assert group.machine.all_committed().get(TopicPartition("orders", 0)) == OffsetAndMetadata(offset)
 
 
 # -- 5. cooperative rebalancing ------------------------------------------------------------------------------
@@ -354,10 +354,10 @@ def test_10_offsets_of_an_empty_group_expire() -> None:
     assert group.machine.state is State.EMPTY
     group.advance(RETENTION_MS - 1)
     group.post(events.ExpireOffsets())
-    assert group.machine.committed("orders", 0) is not None
+    assert group.machine.all_committed().get(TopicPartition("orders", 0)) is not None
     group.advance(1)
     group.post(events.ExpireOffsets())
-    assert group.machine.committed("orders", 0) is None
+    assert group.machine.all_committed().get(TopicPartition("orders", 0)) is None
 
 
 def test_10_offsets_of_unsubscribed_topics_expire() -> None:
@@ -377,8 +377,8 @@ def test_10_offsets_of_unsubscribed_topics_expire() -> None:
         group.heartbeat(member_id, 1)
     group.advance(1_000_000)
     group.post(events.ExpireOffsets())
-    assert group.machine.committed("orders", 0) is not None
-    assert group.machine.committed("other", 0) is None
+    assert group.machine.all_committed().get(TopicPartition("orders", 0)) is not None
+    assert group.machine.all_committed().get(TopicPartition("other", 0)) is None
 
 
 # -- 11. member order (assignment fixtures are in tests/core/group/test_assignor.py) -------------------------

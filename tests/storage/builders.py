@@ -15,6 +15,7 @@ from streamlog.record import Record
 from streamlog.storage import cleaner, log
 from streamlog.storage.cleaner import CompactionWork
 from streamlog.storage.env import Environment
+from streamlog.storage.verification import Problem, check_bodies, check_structure
 from tests.batch_samples import seal_v2
 
 LAYOUTS = ("columnar", "v2")
@@ -190,3 +191,10 @@ class SyncedNames:
 def environment_in(path: Path, **options: Any) -> Environment:
     options.setdefault("sync", "off")
     return Environment.open(path / "env", **options)
+
+
+def verify_log(environment: Environment, log_id: int, compacted: bool = False) -> list[Problem]:
+    """Verify one log and return its problems, if any."""
+    report = check_structure(environment, compacted=[log_id] if compacted else ())
+    check_bodies(environment, report, log_id)
+    return [problem for problem in report.problems if problem.log_id == log_id]

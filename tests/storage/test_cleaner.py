@@ -16,8 +16,7 @@ from streamlog.storage import cleaner, log
 from streamlog.storage.cleaner import Compaction, CompactionWork
 from streamlog.storage.env import Environment
 from streamlog.storage.keys import CheckpointKind, pack_key
-from streamlog.storage.verification import verify_log
-from tests.storage.builders import OwnedLog
+from tests.storage.builders import OwnedLog, verify_log
 
 
 def work(end_offset: int, **changes: Any) -> CompactionWork:

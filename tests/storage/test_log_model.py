@@ -19,8 +19,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from streamlog.format.batch import Codec
 from streamlog.storage import log
 from streamlog.storage.env import Environment
-from streamlog.storage.verification import verify_log
-from tests.storage.builders import LAYOUTS, OwnedLog
+from tests.storage.builders import LAYOUTS, OwnedLog, verify_log
 
 DELETE_RETENTION_MS = 50
 

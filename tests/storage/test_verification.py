@@ -22,12 +22,11 @@ from streamlog.storage.log import LogCheckpoint
 from streamlog.storage.verification import (
     Problem,
     check_structure,
-    dump,
+    dump_slices,
     rebuild_checkpoint,
     verify_environment,
-    verify_log,
 )
-from tests.storage.builders import OwnedLog, seal
+from tests.storage.builders import OwnedLog, seal, verify_log
 
 LOG = 7
 BASE_OFFSET, EPOCH = slice(0, 8), slice(12, 16)
@@ -335,7 +334,7 @@ def test_dump_includes_corrupt_batches(owned: OwnedLog, monkeypatch: pytest.Monk
     monkeypatch.setattr(verification, "SLICE_BYTES", 1)
     three_batches(owned)
     change_batch(owned.environment, 4, lambda value: value.__setitem__(-1, value[-1] ^ 1))
-    first, second, third = dump(owned.environment, LOG)
+    [first], [second], [third] = dump_slices(owned.environment, LOG, 0, None)
     assert [first.last_offset, second.last_offset, third.last_offset] == [1, 4, 5]
     assert first.batch is not None and [record.value for record in first.batch.records("t", 0)] == [
         b"1",
@@ -344,7 +343,8 @@ def test_dump_includes_corrupt_batches(owned: OwnedLog, monkeypatch: pytest.Monk
     assert second.batch is None and "CRC" in second.error
     assert second.header is not None and second.header.record_count == 3
     assert (third.running_max_timestamp, third.error) == (30, "")
-    assert [dumped.last_offset for dumped in dump(owned.environment, LOG, 2, 5)] == [4]
+    [[dumped]] = dump_slices(owned.environment, LOG, 2, 5)
+    assert dumped.last_offset == 4
 
 
 def test_a_checkpoint_can_be_rebuilt(owned: OwnedLog) -> None:

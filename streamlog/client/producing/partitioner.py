@@ -44,9 +44,7 @@ from zlib import crc32
 from streamlog.errors import ConfigError
 
 if TYPE_CHECKING:
-    from typing import Protocol
-else:
-    Protocol = object  # real protocols slow down the import, and no code uses isinstance on these
+    from streamlog.runtime import RandomSource
 
 PartitionFunction = Callable[[str, "bytes | None", "bytes | None", int], int]
 """A custom partitioner: `(topic, key, value, partition_count) -> partition`, given serialized data."""
@@ -54,12 +52,6 @@ PartitionFunction = Callable[[str, "bytes | None", "bytes | None", int], int]
 MURMUR2_SEED = 0x9747B28C
 MURMUR2_CACHE_KEYS_MAX = 16_384
 """Size of the hash cache. Hashing in pure Python takes about 2 us per key, and a cache hit 0.1 us."""
-
-
-class RandomSource(Protocol):
-    """The part of `random.Random` that partitioners use. It is injected so that runs can be reproduced."""
-
-    def randrange(self, stop: int, /) -> int: ...
 
 
 class Partitioner:
@@ -107,18 +99,13 @@ class Partitioner:
         """
 
 
-def murmur2(data: bytes) -> int:
-    """Compute Kafka's 32-bit murmur2 hash as a signed integer, like the Java client."""
-    unsigned = _murmur2(data)
-    return unsigned - (1 << 32) if unsigned >= 1 << 31 else unsigned
-
-
 @lru_cache(maxsize=MURMUR2_CACHE_KEYS_MAX)
 def _positive_murmur2(data: bytes) -> int:
-    return _murmur2(data) & 0x7FFFFFFF
+    return murmur2(data) & 0x7FFFFFFF
 
 
-def _murmur2(data: bytes) -> int:
+def murmur2(data: bytes) -> int:
+    """Compute Kafka's 32-bit murmur2 hash, which the Java client reads as a signed integer."""
     mask = 0xFFFFFFFF
     m = 0x5BD1E995
     length = len(data)

@@ -153,12 +153,6 @@ class GroupMachine(Machine):
             cached = self._view = (last_changed, GroupView.of(self.group_id, last_changed))
         return cached[1]
 
-    def committed(self, topic: str, partition: int) -> OffsetAndMetadata | None:
-        stored = self._offsets.get(TopicPartition(topic, partition))
-        if stored is None:
-            return None
-        return OffsetAndMetadata(stored.offset, stored.metadata, stored.leader_epoch)
-
     def is_stable(self, topic: str, partition: int) -> bool:
         """Return whether the partition has no pending offset in an open transaction (KIP-447)."""
         return (

@@ -82,7 +82,7 @@ def test_isolated_leader_does_not_expose_unreplicated_offsets() -> None:
                 brokers_of(cluster)
                 .brokers[leader]
                 .coordinators.groups.group("g")
-                .machine.committed(*T0)
+                .machine.all_committed()[T0]
                 .offset
                 == 8
             )

@@ -46,8 +46,7 @@ def partitioner(name: object, seed: int = 1, topic: str = "t") -> Partitioner:
 
 @pytest.mark.parametrize(("key", "expected"), MURMUR2)
 def test_murmur2_matches_the_java_client(key: bytes, expected: int) -> None:
-    assert murmur2(key) == expected
-    assert murmur2(key) == expected  # the second comes from the cache
+    assert murmur2(key) == expected & 0xFFFFFFFF
 
 
 @pytest.mark.parametrize(("key", "placed"), PLACED)

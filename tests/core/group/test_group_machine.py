@@ -254,7 +254,7 @@ def test_two_events_of_one_turn_see_each_other_through_a_fork() -> None:
         for decision in decisions:
             machine.apply(decision)
     assert dump(machine) == dump(fork)
-    assert machine.committed("a", 0) == OffsetAndMetadata(5)
+    assert machine.all_committed().get(TopicPartition("a", 0)) == OffsetAndMetadata(5)
 
 
 def test_applying_a_decision_out_of_order_fails_an_assertion() -> None:
@@ -335,8 +335,8 @@ def test_committed_offsets_carry_metadata_and_epoch() -> None:
     machine = new_machine()
     committed = OffsetAndMetadata(7, "why", 3)
     post(machine, events.OffsetCommit(token=1, offsets={PARTITIONS[3]: committed, PARTITIONS[0]: committed}))
-    assert machine.committed("b", 1) == committed
-    assert machine.committed("b", 0) is None
+    assert machine.all_committed().get(TopicPartition("b", 1)) == committed
+    assert machine.all_committed().get(TopicPartition("b", 0)) is None
     assert list(machine.all_committed()) == [PARTITIONS[0], PARTITIONS[3]]
 
 

@@ -68,7 +68,7 @@ def test_one_rejected_partition_does_not_affect_the_others() -> None:
 def test_metadata_is_counted_in_characters() -> None:
     group = machine()
     commit(group, A0, metadata="ü" * 4096)
-    assert group.committed("a", 0) == OffsetAndMetadata(1, "ü" * 4096)
+    assert group.all_committed().get(A0) == OffsetAndMetadata(1, "ü" * 4096)
 
 
 def test_a_transaction_commits_for_a_group_with_members() -> None:
@@ -169,4 +169,4 @@ def test_commit_to_an_empty_group_does_not_extend_its_retention() -> None:
     post(group, events.LeaveGroup(token=4, members=(events.LeavingMember("m1"),)), 50)
     commit(group, A0, now_ms=149)
     post(group, events.ExpireOffsets(), 150)
-    assert group.committed("a", 0) is None
+    assert group.all_committed().get(A0) is None
