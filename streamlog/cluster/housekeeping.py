@@ -121,7 +121,7 @@ class Housekeeping:
         self._cluster.check_usable()
         self._expire()
         self.save_folds()
-        return self._run_exclusively(force=True)
+        return self._exclusively(lambda: self._run(force=True, compacted_only=False))
 
     def compact(self, topic: str) -> CleanerReport:
         """Compact every running replica of a topic up to its end, however recent that is.
@@ -195,9 +195,6 @@ class Housekeeping:
             if mine:
                 self._is_running = False
 
-    def _run_exclusively(self, force: bool, compacted_only: bool = False) -> CleanerReport:
-        return self._exclusively(lambda: self._run(force, compacted_only))
-
     def serve(self, now_ms: int) -> int | None:
         if self._stopped or not self._is_started:
             return None
@@ -220,7 +217,7 @@ class Housekeeping:
                 if is_run_due:
                     self.next_run_ms = now_ms + config.log_retention_check_interval_ms
                 self._next_compaction_ms = None
-                self._run_exclusively(force=False, compacted_only=not is_run_due)
+                self._exclusively(lambda: self._run(force=False, compacted_only=not is_run_due))
                 self.last_error = None
                 if not self._stopped:
                     self.on_close.note_run("compaction")

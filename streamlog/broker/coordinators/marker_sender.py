@@ -181,7 +181,7 @@ class MarkerSender:
             except StreamlogError:
                 continue  # no leader at the moment; retry later
         if gone or not completing.left:
-            self.report(completing, self._broker.id, gone)
+            self.report(completing, gone)
         for leader_id, partitions in by_leader.items():
             self.ask(completing, leader_id, partitions)
 
@@ -207,7 +207,7 @@ class MarkerSender:
                 or isinstance(produced.error, InvalidProducerEpochError)
             ]
             if written:
-                peers.send(leader_id, self._broker.id, lambda: self.report(completing, leader_id, written))
+                peers.send(leader_id, self._broker.id, lambda: self.report(completing, written))
 
         def arrive() -> None:
             if self._open.get(completing.transactional_id) is not completing:
@@ -221,9 +221,7 @@ class MarkerSender:
 
         peers.send(self._broker.id, leader_id, arrive)
 
-    def report(
-        self, completing: DecidedTransaction, leader_id: int, partitions: list[tuple[str, int]]
-    ) -> None:
+    def report(self, completing: DecidedTransaction, partitions: list[tuple[str, int]]) -> None:
         if self._open.get(completing.transactional_id) is not completing:
             return  # a duplicate response; the next transaction may have the same epoch
         event = MarkersWritten(*completing.answer, partitions)

@@ -78,7 +78,7 @@ def publish(cluster: Cluster, component: Component, *, error: str | None = None)
             component = msgspec.structs.replace(stored or component, error=without_passwords(error))
         if stored == component:
             return
-        write_value(cluster, component.key.encode(), msgspec.json.encode(component))
+        write_values(cluster, {component.key.encode(): msgspec.json.encode(component)})
     except (StreamlogError, UnicodeError) as failure:
         message = "cluster.flow() may not show the topics of %s %r: %s"
         Logger("streamlog.topics").log(INFO, message, component.kind, component.name, failure)
@@ -92,11 +92,6 @@ def components(cluster: Cluster) -> dict[str, Component]:
             component = msgspec.json.decode(value, type=Component)
             found[component.key] = component
     return found
-
-
-def write_value(cluster: Cluster, key: bytes, value: bytes | None) -> None:
-    """Write one record like `write_values`."""
-    write_values(cluster, {key: value})
 
 
 def write_values(cluster: Cluster, values: Mapping[bytes, bytes | None]) -> None:

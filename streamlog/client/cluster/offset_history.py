@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.client.cluster.flow_registry import latest_values, write_value
+from streamlog.client.cluster.flow_registry import latest_values, write_values
 from streamlog.client.cluster.internals import backend_of, is_embedded
 from streamlog.config.cluster_config import OFFSETS_KEPT_MINUTES
 from streamlog.errors import AuthorizationError, NoOffsetForPartitionError, StreamlogError
@@ -86,7 +86,7 @@ class OffsetHistory:
             committed = self._cluster.consumer_group(self._group_id).offsets()
             ids = {topic: self._topic_id(topic) for topic in {tp.topic for tp in committed}}
             saved = [(tp.topic, ids[tp.topic], tp.partition, offset) for tp, offset in committed.items()]
-            write_value(self._cluster, self._key, msgspec.json.encode(saved))
+            write_values(self._cluster, {self._key: msgspec.json.encode(saved)})
         except StreamlogError as error:
             self._is_enabled = error.retriable
             message = "group %r may not notice if its offsets expire, because it could not save a copy: %s"
@@ -95,7 +95,7 @@ class OffsetHistory:
     def forget(self) -> bool:
         """Delete the copy, because the group was deleted on purpose. Return whether there was one."""
         if has_copy := bool(self._saved()):
-            write_value(self._cluster, self._key, None)
+            write_values(self._cluster, {self._key: None})
         return has_copy
 
     def _saved(self) -> _Saved:

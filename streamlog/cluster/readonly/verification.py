@@ -104,9 +104,7 @@ class DirectoryReport(msgspec.Struct):
         return not self.problems
 
 
-def verify_directory(
-    path: Path | str, progress: ProgressCallback | None = None, *, check_files: bool = True
-) -> DirectoryReport:
+def verify_directory(path: Path | str, progress: ProgressCallback | None = None) -> DirectoryReport:
     """Run `verify_cluster` on a directory that is not open in this process.
 
     Raises NotAStreamlogDirectoryError and the other errors of opening a directory.
@@ -117,7 +115,7 @@ def verify_directory(
         except CorruptStoreError as error:
             problem = Problem(0, NO_OFFSET, "the directory cannot be opened", actual=str(error))
             return DirectoryReport(absolute(path), problems=[problem])
-        return verify_cluster(reader, progress, check_files=check_files)
+        return verify_cluster(reader, progress)
 
 
 @contextmanager

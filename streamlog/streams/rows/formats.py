@@ -379,7 +379,7 @@ class _ExactJson(_Exact):
         return [None if line == b"null" else line for line in lines] if has_null else lines
 
 
-class _ExactNumbers(_ExactJson):
+class ExactNumbers(_ExactJson):
     """The format of counts, sums and averages. Their tuples are internal, and may be restored as lists."""
 
     is_small = True
@@ -461,11 +461,6 @@ def uses_registry(given: object) -> bool:
     if isinstance(given, Format):
         return hasattr(given.base, "serde")
     return isinstance(given, serde.SchemaSerde) or (isinstance(given, str) and given == "schema")
-
-
-def numbers_format(json: Format) -> Format:
-    """Return the exact variant of untyped JSON for states that consist of a few numbers."""
-    return _ExactNumbers(json)
 
 
 def json_column(column: list[Value]) -> Bytes:

@@ -146,7 +146,7 @@ def test_stale_marker_response_does_not_complete_the_next_transaction_of_the_sam
             completions = find_coordinator(
                 backend, TransactionRequest, "t"
             ).coordinators.transactions.marker_sender
-            completions.report(sent[0], cluster.topic("t")[0].leader, [("t", 0)])
+            completions.report(sent[0], [("t", 0)])
             simulation.sleep(0.1)
             assert state_of(cluster) is State.PREPARE_COMMIT
         simulation.sleep(2)

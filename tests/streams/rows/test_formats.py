@@ -15,7 +15,7 @@ import pydantic
 import pytest
 
 from streamlog.errors import DeserializationError, SerializationError
-from streamlog.streams.rows.formats import format_of, numbers_format, written_format
+from streamlog.streams.rows.formats import ExactNumbers, format_of, written_format
 from streamlog.values.keys import written_key
 from tests.streams.values import MAKERS, Order, Payment, Price, Ratio, described
 
@@ -59,7 +59,7 @@ def test_tagged_form_is_stable():
 
 
 def test_format_for_numbers_tags_only_what_json_alters():
-    format = numbers_format(format_of("json", "value", "nonce"))
+    format = ExactNumbers(format_of("json", "value", "nonce"))
     assert format.encode([(1, 2.5), (3, None), None]) == [b"[1,2.5]", b"[3,null]", None]
     for number in (Decimal("1.10"), float("nan"), numpy.int32(3), numpy.float64(3)):
         assert described(format.decode(format.encode([1, number]))) == described([1, number])

@@ -13,7 +13,7 @@ import msgspec
 
 from streamlog.errors import ConfigError
 from streamlog.streams.rows.batch import has_none
-from streamlog.streams.rows.formats import Bytes, Format, json_column, numbers_format
+from streamlog.streams.rows.formats import Bytes, ExactNumbers, Format, json_column
 from streamlog.streams.rows.typedefs import AggregateState, ComputeColumn, Partial, Value
 from streamlog.streams.steps.aggregates.base import Aggregate
 from streamlog.streams.steps.aggregates.functions import (
@@ -216,7 +216,7 @@ class Aggregates:
 
     def store_format(self, json: Format) -> Format:
         """Return the format of the states in the changelog. `json` is the untyped JSON format."""
-        return numbers_format(json) if self._is_numeric else (self.state_format or json).exact
+        return ExactNumbers(json) if self._is_numeric else (self.state_format or json).exact
 
     def encoded_results(self, states: list[AggregateState]) -> Bytes | None:
         """Return states that are also results as JSON, or None if they must be encoded by the sink."""
