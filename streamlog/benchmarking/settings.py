@@ -7,6 +7,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.errors import ConfigError
+from streamlog.errors.wording import invalid_argument
 
 RECORDS_MIN: Final = 10
 RECORDS_MAX: Final = 2_000_000
@@ -68,6 +69,4 @@ def check_number(option: str, value: Any) -> None:
     is_number = isinstance(value, int if is_integer else (int, float)) and not isinstance(value, bool)
     if not is_number or not low <= value <= high:
         allowed = f"{'an integer' if is_integer else 'a number'} from {low:,} to {high:,}"
-        raise ConfigError(
-            f"invalid {option}={value!r:.80}: expected {allowed}", option=option, value=value, allowed=allowed
-        )
+        raise invalid_argument(option, value, allowed, brief=True)

@@ -45,9 +45,13 @@ def did_you_mean(word: str, words: Iterable[str]) -> str:
 
 
 def invalid_argument(
-    option: str, value: object, expected: str, *, allowed: object = None, call: str = ""
+    option: str, value: object, expected: str, *, allowed: object = None, call: str = "", brief: bool = False
 ) -> ConfigError:
-    """Create the error "invalid OPTION=VALUE for CALL(): expected EXPECTED". `allowed` defaults to `expected`."""
+    """Create the error "invalid OPTION=VALUE for CALL(): expected EXPECTED".
+
+    `allowed` defaults to `expected`. With `brief`, at most 80 characters of the value are shown.
+    """
     where = f" for {call}()" if call else ""
-    message = f"invalid {option}={value!r}{where}: expected {expected}"
+    shown = f"{value!r:.80}" if brief else repr(value)
+    message = f"invalid {option}={shown}{where}: expected {expected}"
     return ConfigError(message, option=option, value=value, allowed=allowed or expected)

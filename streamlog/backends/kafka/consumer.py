@@ -31,6 +31,7 @@ from streamlog.backends.kafka.failures import kafka_error_of
 from streamlog.backends.kafka.membership import KafkaMembership, matching
 from streamlog.backends.kafka.options import KafkaConsumerConfig, consumer_options
 from streamlog.backends.kafka.partitions import record_of
+from streamlog.broker.partitions.reading import out_of_range
 from streamlog.client.consuming.assigned_partition import UNKNOWN_OFFSET, AssignedPartition
 from streamlog.client.consuming.consumer import Consumer
 from streamlog.errors import (
@@ -422,15 +423,7 @@ class KafkaBackend:
 
     def _on_out_of_range(self, assigned: AssignedPartition) -> None:
         view = self.connection.view(assigned.tp)
-        error = OffsetOutOfRangeError(
-            f"offset {assigned.fetch_offset} of {assigned.tp} is out of range; "
-            f"valid offsets: {view.log_start_offset} to {view.log_end_offset}",
-            topic=assigned.tp.topic,
-            partition=assigned.tp.partition,
-            offset=assigned.fetch_offset,
-            log_start_offset=view.log_start_offset,
-            log_end_offset=view.log_end_offset,
-        )
+        error = out_of_range(assigned.partition, view, assigned.fetch_offset)
         try:
             self.engine.offsets.reset(assigned, error)
         except OffsetOutOfRangeError:

@@ -292,12 +292,16 @@ def check_range(partition: PartitionLog, view: ReplicaState, offset: int) -> Non
     As in Kafka, an offset between the high watermark and the log end offset is valid and yields no records.
     """
     if not view.log_start_offset <= offset <= view.log_end_offset:
-        raise OffsetOutOfRangeError(
-            f"offset {offset} of {partition.topic}-{partition.number} is out of range; valid offsets: "
-            f"{view.log_start_offset} to {view.log_end_offset}",
-            topic=partition.topic,
-            partition=partition.number,
-            offset=offset,
-            log_start_offset=view.log_start_offset,
-            log_end_offset=view.log_end_offset,
-        )
+        raise out_of_range(partition, view, offset)
+
+
+def out_of_range(partition: PartitionLog, view: ReplicaState, offset: int) -> OffsetOutOfRangeError:
+    return OffsetOutOfRangeError(
+        f"offset {offset} of {partition.topic}-{partition.number} is out of range; valid offsets: "
+        f"{view.log_start_offset} to {view.log_end_offset}",
+        topic=partition.topic,
+        partition=partition.number,
+        offset=offset,
+        log_start_offset=view.log_start_offset,
+        log_end_offset=view.log_end_offset,
+    )

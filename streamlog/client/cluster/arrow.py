@@ -34,6 +34,7 @@ from streamlog.client.cluster.staleness import check_topics, reject_recreated_to
 from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
 from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
@@ -78,11 +79,8 @@ class TopicView:
             ("key", key, ("str", "bytes")),
         ):
             if given not in allowed:
-                raise ConfigError(
-                    f"invalid {option}={given!r:.80}: expected one of {', '.join(map(repr, allowed))}",
-                    option=option,
-                    value=given,
-                    allowed=allowed,
+                raise invalid_argument(
+                    option, given, f"one of {', '.join(map(repr, allowed))}", allowed=allowed, brief=True
                 )
         self._value, self._key = value, key
         self._make_consumer = make_consumer

@@ -15,8 +15,8 @@ from typing import Any, Final, NoReturn
 
 from streamlog.config.durations import duration_ms
 from streamlog.core.cluster.topic_changes import validate_topic_name
-from streamlog.errors import ConfigError
 from streamlog.errors.schemas import is_fault_of_record
+from streamlog.errors.wording import invalid_argument
 from streamlog.record import Record
 
 BACKOFF: Final = 0.1
@@ -141,9 +141,4 @@ def seconds_of(duration: object, option: str) -> float:
 
 
 def reject_argument(option: str, value: object, allowed: str, hint: str = "") -> NoReturn:
-    raise ConfigError(
-        f"invalid {option}={value!r:.80}: expected {allowed}{hint}",
-        option=option,
-        value=value,
-        allowed=allowed,
-    )
+    raise invalid_argument(option, value, f"{allowed}{hint}", allowed=allowed, brief=True)
