@@ -13,8 +13,10 @@ OffsetCommitValue v4 needs.
 from __future__ import annotations
 
 import struct
+from collections.abc import Iterable
 
 from streamlog.config.option_rules import NAME_BYTES_MAX
+from streamlog.record import TopicPartition
 
 _INT8 = struct.Struct(">b")
 _INT16 = struct.Struct(">h")
@@ -68,6 +70,18 @@ class TypesWriter:
             return
         self._parts.append(_INT32.pack(len(value)))
         self._parts.append(value)
+
+    def partitions(self, partitions: Iterable[TopicPartition], *, sorts_topics: bool = False) -> None:
+        """Write an array of topics, each with an array of its partition numbers."""
+        by_topic: dict[str, list[int]] = {}
+        for topic, number in partitions:
+            by_topic.setdefault(topic, []).append(number)
+        self.int32(len(by_topic))
+        for topic in sorted(by_topic) if sorts_topics else by_topic:
+            self.string(topic)
+            self.int32(len(by_topic[topic]))
+            for number in by_topic[topic]:
+                self.int32(number)
 
     def finish(self) -> bytes:
         return b"".join(self._parts)
@@ -125,6 +139,13 @@ class TypesReader:
                 f"invalid array length {count} at byte {self._position - 4}, with {self.remaining_bytes} bytes left"
             )
         return count
+
+    def partitions(self) -> tuple[TopicPartition, ...]:
+        partitions: list[TopicPartition] = []
+        for _ in range(self.array_count(6)):
+            topic = self.string()
+            partitions += [TopicPartition(topic, self.int32()) for _ in range(self.array_count(4))]
+        return tuple(partitions)
 
     def _take(self, length: int) -> bytes:
         end = self._position + length

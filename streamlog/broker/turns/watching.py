@@ -47,11 +47,6 @@ class Watch:
         self.source = source
         self.subject = subject
 
-    def cancel(self, lock: Lock) -> None:
-        """Unsubscribe from the source."""
-        with lock:
-            self.source.watches = tuple(s for s in self.source.watches if s is not self)
-
 
 class Watcher:
     """The object on which one reader waits until a watched source changes or `wake` is called."""
@@ -76,7 +71,8 @@ class Watcher:
         return watch
 
     def unwatch(self, watch: Watch) -> None:
-        watch.cancel(self._lock)
+        with self._lock:
+            watch.source.watches = tuple(other for other in watch.source.watches if other is not watch)
 
     def mark(self, watch: Watch) -> None:
         """Make `take` return this watch again, even if its source has not changed."""

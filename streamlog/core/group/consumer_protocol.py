@@ -62,7 +62,7 @@ def encode_subscription(subscription: Subscription, version: int = SUBSCRIPTION_
         writer.string(topic)
     writer.bytes_(subscription.user_data)
     if version >= 1:
-        _write_partitions(writer, subscription.owned)
+        writer.partitions(subscription.owned, sorts_topics=True)
     if version >= 2:
         writer.int32(subscription.generation)
     if version >= 3:
@@ -75,7 +75,7 @@ def decode_subscription(data: bytes, group_instance_id: str | None = None) -> Su
     version = _version(reader)
     topics = tuple(reader.string() for _ in range(reader.array_count(2)))
     user_data = reader.nullable_bytes()
-    owned = _read_partitions(reader) if version >= 1 else ()
+    owned = reader.partitions() if version >= 1 else ()
     generation = reader.int32() if version >= 2 else NO_GENERATION
     rack = reader.nullable_string() if version >= 3 else None
     return Subscription(topics, user_data, owned, generation, rack, group_instance_id)
@@ -84,7 +84,7 @@ def decode_subscription(data: bytes, group_instance_id: str | None = None) -> Su
 def encode_assignment(assignment: Assignment, version: int = ASSIGNMENT_VERSION_MAX) -> bytes:
     writer = TypesWriter()
     writer.int16(min(version, ASSIGNMENT_VERSION_MAX))
-    _write_partitions(writer, assignment.partitions)
+    writer.partitions(assignment.partitions, sorts_topics=True)
     writer.bytes_(assignment.user_data)
     return writer.finish()
 
@@ -95,14 +95,14 @@ def decode_assignment(data: bytes) -> Assignment:
         return Assignment()
     reader = TypesReader(data)
     _version(reader)
-    partitions = _read_partitions(reader)
+    partitions = reader.partitions()
     return Assignment(partitions, reader.nullable_bytes())
 
 
 def encode_sticky_user_data(previous: Sequence[TopicPartition], generation: int) -> bytes:
     """Encode the `sticky` user data. It carries the previous assignment, which eager members revoke."""
     writer = TypesWriter()
-    _write_partitions(writer, previous)
+    writer.partitions(previous, sorts_topics=True)
     writer.int32(generation)
     return writer.finish()
 
@@ -116,7 +116,7 @@ def decode_sticky_user_data(data: bytes | None) -> tuple[tuple[TopicPartition, .
         return (), NO_GENERATION
     reader = TypesReader(data)
     try:
-        previous = _read_partitions(reader)
+        previous = reader.partitions()
         return previous, reader.int32() if reader.remaining_bytes else NO_GENERATION
     except ValueError:
         return (), NO_GENERATION
@@ -145,23 +145,3 @@ def _version(reader: TypesReader) -> int:
     if version < 0:
         raise ValueError(f"invalid consumer protocol version {version}")
     return version
-
-
-def _write_partitions(writer: TypesWriter, partitions: Iterable[TopicPartition]) -> None:
-    by_topic: dict[str, list[int]] = {}
-    for topic, partition in partitions:
-        by_topic.setdefault(topic, []).append(partition)
-    writer.int32(len(by_topic))
-    for topic in sorted(by_topic):
-        writer.string(topic)
-        writer.int32(len(by_topic[topic]))
-        for partition in by_topic[topic]:
-            writer.int32(partition)
-
-
-def _read_partitions(reader: TypesReader) -> tuple[TopicPartition, ...]:
-    partitions: list[TopicPartition] = []
-    for _ in range(reader.array_count(6)):
-        topic = reader.string()
-        partitions.extend([TopicPartition(topic, reader.int32()) for _ in range(reader.array_count(4))])
-    return tuple(partitions)

@@ -303,9 +303,9 @@ def ending(
     ):
         return _prepared(state, is_commit, wall_ms, keeps_epoch)
     if keeps_epoch:
-        return _ending_before_kip_890(
-            state, transactional_id, producer_id, producer_epoch, is_commit, wall_ms
-        )
+        known = _current(state, transactional_id, producer_id, producer_epoch)
+        _check_retried_before_kip_890(known, transactional_id, is_commit)
+        return None
     if state is not None and producer_id == state.producer_id and producer_epoch == state.producer_epoch - 1:
         _check_retried(state, transactional_id, is_commit)
         return None
@@ -321,23 +321,12 @@ def ending(
     return _prepared(known, is_commit, wall_ms)
 
 
-def _ending_before_kip_890(
-    state: TransactionState | None,
-    transactional_id: str,
-    producer_id: int,
-    producer_epoch: int,
-    is_commit: bool,
-    wall_ms: int,
-) -> TransactionState | None:
-    """Handle EndTxn from a client before KIP-890, whose retries can be recognized only by the state."""
-    known = _current(state, transactional_id, producer_id, producer_epoch)
-    if known.state is State.ONGOING:
-        return _prepared(known, is_commit, wall_ms, keeps_epoch=True)
-    if known.state is (State.PREPARE_COMMIT if is_commit else State.PREPARE_ABORT):
-        raise _concurrent(known)
-    if known.state is (State.COMPLETE_COMMIT if is_commit else State.COMPLETE_ABORT):
-        return None
-    raise _wrong_state(known, transactional_id, is_commit)
+def _check_retried_before_kip_890(state: TransactionState, transactional_id: str, is_commit: bool) -> None:
+    """Check EndTxn from a client before KIP-890, whose retries can be recognized only by the state."""
+    if state.state is (State.PREPARE_COMMIT if is_commit else State.PREPARE_ABORT):
+        raise _concurrent(state)
+    if state.state is not (State.COMPLETE_COMMIT if is_commit else State.COMPLETE_ABORT):
+        raise _wrong_state(state, transactional_id, is_commit)
 
 
 def _check_retried(state: TransactionState, transactional_id: str, is_commit: bool) -> None:
@@ -485,15 +474,7 @@ def encode_value(state: TransactionState) -> bytes:
     writer.int16(state.producer_epoch)
     writer.int32(state.timeout_ms)
     writer.int8(state.state)
-    topics: dict[str, list[int]] = {}
-    for topic, number in state.partitions:
-        topics.setdefault(topic, []).append(number)
-    writer.int32(len(topics))
-    for topic, numbers in topics.items():
-        writer.string(topic)
-        writer.int32(len(numbers))
-        for number in numbers:
-            writer.int32(number)
+    writer.partitions(state.partitions)
     writer.int64(state.updated_ms)
     writer.int64(state.started_ms)
     if state.keeps_epoch:
@@ -512,10 +493,7 @@ def decode_value(value: bytes) -> TransactionState:
             raise ValueError(f"unsupported version {version}")
         producer_id, producer_epoch = reader.int64(), reader.int16()
         timeout_ms, state = reader.int32(), State(reader.int8())
-        partitions: list[TopicPartition] = []
-        for _ in range(reader.array_count(6)):
-            topic = reader.string()
-            partitions += [TopicPartition(topic, reader.int32()) for _ in range(reader.array_count(4))]
+        partitions = reader.partitions()
         updated_ms, started_ms = reader.int64(), reader.int64()
         marks = [reader.int16() for _ in range(reader.remaining_bytes // 2)]
     except (ValueError, UnicodeDecodeError) as error:
@@ -527,7 +505,7 @@ def decode_value(value: bytes) -> TransactionState:
         producer_epoch,
         timeout_ms,
         state,
-        tuple(partitions),
+        partitions,
         started_ms,
         updated_ms,
         keeps_epoch=_CLIENT_BEFORE_KIP_890 in marks,

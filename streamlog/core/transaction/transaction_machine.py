@@ -117,10 +117,6 @@ class TransactionMachine(Machine):
         """Abort the open transaction if it has timed out."""
         if self.deadline_ms is None or self.deadline_ms > now_ms:
             return Decision([], [], [])
-        return self.abort(now_ms, wall_ms)
-
-    def abort(self, now_ms: int, wall_ms: int) -> Decision[Change]:
-        """Abort the open transaction because it timed out or a new producer has taken over the id."""
         assert self.state is not None, self.transactional_id
         return self.changed(rules.aborting(self.state, wall_ms), now_ms, wall_ms)
 
