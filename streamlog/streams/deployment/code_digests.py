@@ -12,7 +12,7 @@ import ast
 import linecache
 import os
 import warnings
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from functools import lru_cache, partial
 from operator import attrgetter, itemgetter
@@ -113,7 +113,7 @@ def _could_be(node: Definition, code: CodeType) -> bool:
     if not isinstance(node, ast.Lambda):
         return True
     first, last = (node.lineno, node.col_offset), (node.end_lineno or 0, node.end_col_offset or 0)
-    spans: Iterator[Any] = getattr(code, "co_positions", tuple)()
+    spans: Iterable[Any] = getattr(code, "co_positions", tuple)()
     return all(first <= (line, start) <= last for line, _, start, end in spans if end)
 
 

@@ -39,7 +39,7 @@ class Publication:
                 write(rows)
                 for topic, keys, values, times, _, headers in task.sends[count:]:
                     timestamps = [times] * len(keys) if isinstance(times, int) else times
-                    results = zip(values, timestamps, headers or [None] * len(keys), strict=True)
+                    results = zip(values, timestamps, headers or [()] * len(keys), strict=True)
                     pairs = zip(keys, results, strict=True)
                     self.results.setdefault(topic, {}).update((k, r) for k, r in pairs if k is not None)
 

@@ -203,7 +203,7 @@ def _rearranged(program: Program, name: str, entries: Entries, rearrange: Rearra
     format, has_boxes = spec.format.exact, isinstance(spec.windows, KeyWindows)
 
     def converted(data: bytes) -> bytes | None:
-        return format.encode_one(rearrange(format.decode_one(data or None)))
+        return format.encode_one(rearrange(format.decode_one(data) if data else None))
 
     def of_entry(key: bytes, data: bytes) -> bytes | None:
         if not has_boxes:

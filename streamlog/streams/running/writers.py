@@ -77,7 +77,8 @@ class Writers:
 
     def table_bound(self, wall_ms: int) -> int:
         """Return a time before which the writers' existing input will add no row to the tables that are looked up."""
-        links, bounds = self._links, {}
+        links = self._links
+        bounds: dict[str, tuple[int, int]] = {}
         feeds = [links.feeds[topic] for topic in links.tables]
         for feed in feeds:
             for writer in (self._states.keys() & feed.writers) - links.paused - bounds.keys():

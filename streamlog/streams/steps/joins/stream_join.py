@@ -387,7 +387,7 @@ def add_join(
         shares=not joiner.modifies,
         arguments=arguments,
     )
-    node.reach_ms = 1 + max(max(side.span_ms or (0,)) for side in sides)
+    node.reach_ms = 1 + max(max(side.span_ms) for side in sides)
     node.holds_results = any(side.reach_ms is not None for side in sides)
     node.has_stream_time = any(side.lifetime.is_limited for side in sides)
     return program.add(node)
