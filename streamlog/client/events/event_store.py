@@ -306,9 +306,11 @@ def _serializer(
     """Return the function that serializes an event's key, value and headers. Raises ConfigError."""
     for option, spec in (("key", key), ("value", value)):
         if spec is not None and not isinstance(spec, (str, serde.Serde)):
+            # JSON would put a key such as a UUID in quotes, which SQL and commands would then need too.
+            usual = '"str" (pass str(id) for a UUID)' if option == "key" else '"json", serde.json(YourClass)'
             raise ConfigError(
-                f"invalid {option}={spec!r:.80}: an event store both writes and reads, so it needs a name such as "
-                '"json", or a Serde such as serde.json(YourClass) or serde.Serde(serialize, deserialize)',
+                f"invalid {option}={spec!r:.80}: an event store both writes and reads, so it needs a format such "
+                f"as {usual} or serde.Serde(serialize, deserialize)",
                 option=option,
                 value=spec,
             )

@@ -440,6 +440,7 @@ class _Destination:
         self._expires = expires_by_time(cluster, topic)
         config = readable_config(cluster, topic)
         self._is_compacted = "compact" in config.get("cleanup.policy", "")
+        self._is_event_store = config.get("event.store") == "true"
         self._bytes_max = int(config.get("max.message.bytes", LETTER_BYTES_MAX))
         self._checked: set[str | None] = set()
         self._stable: _LatestByKey = {}
@@ -518,6 +519,12 @@ class _Destination:
         if group_id not in self._checked:
             self._checked.add(group_id)
             self._warn_of_others(group_id)
+        if self._is_event_store:
+            message = (
+                "a resent event stays in the topic in addition to its original, so poll loops, to_arrow() and a "
+                f"replay by group {group_id!r} receive it twice"
+            )
+            pitfalls.warn("event-resent", f"event store {self._topic!r}", message)
         return self._marked(original, None if self._is_compacted else group_id)
 
     def dated(self, original: Record) -> Record:

@@ -27,6 +27,12 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Write with the default partitioner, "crc32" (Java clients use murmur2), and append those records again.',
     ),
     Pitfall(
+        "event-resent",
+        "A dead letter was resent to an event store. `read` omits the copy, but poll loops and the failed group do not.",
+        "To rebuild a projection, use `group.run` with a new group name instead of `reset_offsets`.",
+        "event",
+    ),
+    Pitfall(
         "options-ignored-on-kafka",
         '`connect("kafka://...")` was given options that decide what a directory keeps, and the brokers '
         "have other settings.",

@@ -76,12 +76,13 @@ def test_versions_reads_and_conflicts(cluster):
     assert values(committed(cluster, "accounts")) == [b"1", b"2", b"10", b"3", b"4"]
 
 
-def test_resent_dead_letter_is_not_another_event(cluster):
+def test_resent_dead_letter_is_not_another_event(cluster, caplog):
     store = accounts(cluster)
     version = store.append("a", [100, -30])
     group = cluster.consumer_group("projection", ["accounts"], value_deserializer="json")
     group.run(lambda record: 1 / (record.value - 100), dead_letters="letters", stop_at_end=True)
     assert connectors.resend(cluster, "letters").topics == {"accounts": 1}
+    assert caplog.text.count("a replay by group 'projection' receive it twice") == 1
     history = store.read("a")
     assert (values(history), history.version, store.last("a").value) == ([100, -30], version, -30)
     store.append("a", [5], expected=version)
