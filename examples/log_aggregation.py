@@ -102,7 +102,7 @@ def write_sample_logs(folder: Path) -> list[Path]:
         lines = [
             f"2026-05-01T12:{n // 60:02}:{n % 60:02} {messages[n % len(messages)]}\n" for n in range(400)
         ]
-        (folder / f"{name}.log").write_text("".join(lines))
+        (folder / f"{name}.log").write_text("".join(lines), newline="")
     return sorted(folder.glob("*.log"))
 
 

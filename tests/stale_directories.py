@@ -6,6 +6,7 @@ import shutil
 from pathlib import Path
 
 import streamlog
+from streamlog.runtime import platform
 
 CHANGES = ("deleted", "moved", "recreated", "refilled", "restored", "synced", "overwritten", "relinked")
 
@@ -33,6 +34,8 @@ def prepare(folder: Path) -> Path:
     shutil.copytree(folder / "data", folder / "backup")
     with streamlog.open(folder / "data", sync="off") as cluster:
         fill(cluster, "later")
+    if platform.IS_WINDOWS:  # where a symbolic link needs a privilege
+        return (folder / "data").rename(folder / "link")
     (folder / "link").symlink_to("data")
     return folder / "link"
 

@@ -55,4 +55,4 @@ def pytest_configure(config: pytest.Config) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if marker := item.get_closest_marker("posix"):
-            item.add_marker(pytest.mark.skip(f"POSIX only: {marker.args[0]}"))
+            item.add_marker(pytest.mark.skipif(True, reason=f"POSIX only: {marker.args[0]}"), append=False)

@@ -78,6 +78,7 @@ def test_tilde_is_expanded_in_every_path_argument(
     monkeypatch: pytest.MonkeyPatch, given: list[str], name: str
 ) -> None:
     monkeypatch.setenv("HOME", "/home/ada")
+    monkeypatch.setenv("USERPROFILE", "/home/ada")
     found = getattr(build_parser().parse_args(given), name)
     assert found == (["/home/ada/x"] if name == "files" else "/home/ada/x")
 

@@ -59,6 +59,7 @@ def wait_for(folder: Path, text: str) -> None:
         ),
     ],
 )
+@pytest.mark.posix("deleting and moving open files")
 def test_command_fails_when_its_directory_is_stale(tmp_path: Path, words: tuple[str, ...], how: str) -> None:
     prepare(tmp_path)
     if "source" in words:

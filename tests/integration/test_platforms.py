@@ -114,7 +114,7 @@ def test_memory_directories_are_removed_after_a_close_and_after_a_kill():
 def test_owner_admits_only_peers_that_send_the_secret(tmp_path):
     with guest_of(tmp_path) as guest, ExitStack() as stack:
         with open(tmp_path / "OWNER", "rb", opener=platform.open_descriptor) as file:
-            address, secret = ("127.0.0.1", int.from_bytes(file.read(2), "big")), file.read()
+            address, secret = ("127.0.0.1", int.from_bytes(file.read(2), "big")), file.read(32)
         question = bytes(frames.encode(frames.Ask(frames.PROTOCOL, streamlog.__version__, {}, None, 60_000)))
         for sent, is_admitted in ((secret, True), (bytes(len(secret)), False)):
             peer = stack.enter_context(socket.create_connection(address, 60))
@@ -131,7 +131,7 @@ def test_owner_admits_only_peers_that_send_the_secret(tmp_path):
 @windows_only
 def test_nothing_is_sent_to_the_port_of_a_killed_owner(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other_program:
-        (tmp_path / "OWNER").write_bytes(other_program.getsockname()[1].to_bytes(2, "big") + bytes(32))
+        (tmp_path / "OWNER").write_bytes(other_program.getsockname()[1].to_bytes(2, "big") + bytes(36))
         with pytest.raises(ConnectionRefusedError), socket.socket() as peer:
             system_sockets.connect(peer, str(tmp_path / "OWNER"))
         other_program.setblocking(False)

@@ -29,6 +29,7 @@ LIMITS_LONG = {"records": 400, "topics": 30, "commits": 100}
 
 pytestmark = [
     pytest.mark.integration,
+    pytest.mark.posix("strace"),
     pytest.mark.skipif(bool(strace_works()), reason=strace_works() or "strace works"),
 ]
 

@@ -649,9 +649,11 @@ KILLED_IN_ITS_COMMIT = """if True:
         transaction.commit()
     environment.write()  # has the lock
     with open(os.path.join(sys.argv[1], "lock.mdb"), "r+b") as lock:
-        lock.seek(48)  # behind the readers' mutex: the number of the newest commit
+        # The number of the newest commit follows the readers' mutex, or the name of their semaphore.
+        position = 40 if lock.read(12).endswith(b"/MDB") else 48
+        lock.seek(position)
         assert struct.unpack("N", lock.read(8)) == (transaction.id,)
-        lock.seek(48)
+        lock.seek(position)
         lock.write(struct.pack("N", transaction.id - 1))  # the engine writes it last
     os.kill(os.getpid(), signal.SIGKILL)
 """

@@ -62,7 +62,7 @@ class SocketTransport:
         with _creating:
             connection = SocketConnection(system.local_socket(), self._runtime)
         try:
-            system.connect(connection.socket, os.path.join(location, OWNER_SOCKET))
+            connection.watched_pid = system.connect(connection.socket, os.path.join(location, OWNER_SOCKET))
         except BaseException as error:
             connection.close()
             if not isinstance(error, OSError):
@@ -156,6 +156,7 @@ class SocketConnection:
         self._lock = runtime.turn_lock()
         self._is_sending = self._is_lent = False
         self._send_buffers = system.buffer_sender(connected)
+        self.watched_pid: int | None = None
         self.secret = b""
         """The bytes that the peer must send before its first frame, until it has done so."""
         _open.add(self)
@@ -221,7 +222,9 @@ class SocketConnection:
         try:
             count = self.socket.recv_into(poller.buffer)
         except BlockingIOError:
-            return []
+            if self.watched_pid is None or platform.is_alive(self.watched_pid):
+                return []
+            count = 0
         except ConnectionError:
             count = 0
         if not count:

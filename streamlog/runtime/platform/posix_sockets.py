@@ -45,10 +45,15 @@ class Binding:
         """Call this before the socket is closed."""
 
 
-def connect(peer: _socket.socket, path: str) -> None:
-    """Connect a non-blocking local socket. Raises OSError."""
+def connect(peer: _socket.socket, path: str) -> int | None:
+    """Connect a non-blocking local socket. Raises OSError.
+
+    Returns:
+        The listener's pid if the connection may stay open after that process is killed, as it can under Wine.
+    """
     with _address(path) as address:
         peer.connect(address)
+    return None
 
 
 @contextmanager

@@ -89,7 +89,9 @@ _last_status.restype = DWORD
 
 def _last_error(path: AnyPath | None = None) -> OSError:
     code = ctypes.get_last_error()
-    return OSError(0, ctypes.FormatError(code).rstrip("."), path and os.fspath(path), code)
+    is_missing = errno_of(code) == errno.ENOENT
+    reason = os.strerror(errno.ENOENT) if is_missing else ctypes.FormatError(code).rstrip(".")
+    return OSError(0, reason, path and os.fspath(path), code)
 
 
 def open_descriptor(path: AnyPath, flags: int, mode: int = 0o777) -> int:

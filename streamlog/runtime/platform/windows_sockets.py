@@ -1,6 +1,6 @@
 """Sockets on Windows, where the local socket is a loopback TCP port. `posix_sockets` describes the names.
 
-CPython has no Unix sockets there. The socket's file holds the port and a random secret instead.
+CPython has no Unix sockets there. The socket's file holds the port, a random secret and the pid instead.
 
 Invariants:
  1. A peer sends the secret first, so only processes that may read the directory are admitted.
@@ -36,7 +36,7 @@ SOCKETS_MAX: Final[int | None] = 480  # `select` accepts 512, including the list
 
 _LOOPBACK: Final = "127.0.0.1"
 _SECRET_BYTES: Final = 32
-_ADDRESS: Final = Struct(f">H{_SECRET_BYTES}s")
+_ADDRESS: Final = Struct(f">H{_SECRET_BYTES}sI")
 _CONNECT_SECONDS_MAX: Final = 1
 _JOINED_BYTES_MAX: Final = 64 * 1024
 
@@ -58,7 +58,9 @@ class Binding:
         listener.bind((_LOOPBACK, 0))
         listener.listen(_socket.SOMAXCONN)  # now, because Windows takes two seconds to refuse a connection
         self._descriptor = windows.open_descriptor(path, os.O_RDWR | os.O_CREAT)
-        windows.pwrite(self._descriptor, _ADDRESS.pack(listener.getsockname()[1], self.secret), 0)
+        windows.pwrite(
+            self._descriptor, _ADDRESS.pack(listener.getsockname()[1], self.secret, os.getpid()), 0
+        )
         windows.flock(self._descriptor, windows.LOCK_EX)
 
     def release(self) -> None:
@@ -70,16 +72,17 @@ class Binding:
     __del__ = release
 
 
-def connect(peer: _socket.socket, path: str) -> None:
+def connect(peer: _socket.socket, path: str) -> int | None:
     descriptor = windows.open_descriptor(path, os.O_RDONLY)
     try:
-        port, secret = _live_address(descriptor)
+        port, secret, pid = _live_address(descriptor)
         peer.settimeout(_CONNECT_SECONDS_MAX)
         peer.connect((_LOOPBACK, port))
-        if _live_address(descriptor) != (port, secret):
+        if _live_address(descriptor) != (port, secret, pid):
             raise ConnectionRefusedError
         peer.sendall(secret)
         peer.setblocking(False)
+        return int(pid)
     except (ConnectionError, TimeoutError) as error:
         raise OSError(errno.ECONNREFUSED, "no process is listening") from error
     finally:

@@ -20,7 +20,7 @@ def connect(name):
         host, port = address.split(":")
         socket.create_connection((host, int(port))).close()
 """
-posix_only = pytest.mark.skipif(os.name != "posix", reason="sends signals")
+posix_only = pytest.mark.posix("signals")
 
 
 def test_command_gets_the_addresses_and_its_own_arguments(cli: Any, tmp_path: Path) -> None:
@@ -43,7 +43,8 @@ def test_mistakes_are_explained(cli: Any, tmp_path: Path) -> None:
     cli("exec", "--dir", "data", "--", sys.executable).failed(2, "streamlog serve")
     cli("exec", "--env", "=", "--", sys.executable, bare=True).failed(2, "invalid --env")
     cli("exec", "--", str(tmp_path / "missing"), bare=True).failed(127, "command not found")
-    cli("exec", "--", str(tmp_path), bare=True).failed(126, "cannot run")
+    (tmp_path / "notes.exe").write_text("not a program")
+    cli("exec", "--", str(tmp_path / "notes.exe"), bare=True).failed(126, "cannot run")
 
 
 @posix_only
