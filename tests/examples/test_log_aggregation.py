@@ -35,18 +35,18 @@ def test_only_new_lines_are_copied(
     example: ModuleType, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     log, data = tmp_path / "app.log", str(tmp_path / "data")
-    log.write_text("INFO one\nWarning: two\nERROR not yet wh")
+    log.write_text("INFO one\nWarning: two\nERROR not yet wh", newline="")
     assert levels(example.aggregate([log], data)) == {"info": 1, "warn": 1}
     log.rename(tmp_path / "app.log.1")
-    with (tmp_path / "app.log.1").open("a") as file:
+    with (tmp_path / "app.log.1").open("a", newline="") as file:
         file.write("ole\n")
-    log.write_text("nothing\n")
+    log.write_text("nothing\n", newline="")
     found = example.aggregate([tmp_path / "app.log", tmp_path / "app.log.1"], data)
     assert levels(found) == {"info": 1, "warn": 1, "error": 1, "other": 1}
     output = capsys.readouterr().out.splitlines()
     assert output == [
         "copied 2 new lines",
-        f"{log} does not end with a newline, so its last line was not copied; use --complete to copy it",
+        f"{log.as_posix()} does not end with a newline, so its last line was not copied; use --complete to copy it",
         "copied 2 new lines",
     ]
 
@@ -71,8 +71,8 @@ def test_real_logs(example: ModuleType, tmp_path: Path, real: RealData) -> None:
     lines: Counter[str] = Counter()
     for row in rows:
         lines[row.file] += row.lines
-    assert lines == {str(file): len(file.read_bytes().rstrip(b"\n").split(b"\n")) for file in files}
-    errors = [row.lines for row in rows if (row.file, row.level) == (str(files[0]), "error")]
+    assert lines == {file.as_posix(): len(file.read_bytes().rstrip(b"\n").split(b"\n")) for file in files}
+    errors = [row.lines for row in rows if (row.file, row.level) == (files[0].as_posix(), "error")]
     assert errors == [files[0].read_bytes().count(b"[error]")]
 
 
@@ -82,5 +82,6 @@ def test_missing_file_is_a_usage_error(
     with pytest.raises(SystemExit) as raised:
         example.main([str(tmp_path / "nowhere")])
     assert (
-        raised.value.code == 2 and f"no such file or directory: {tmp_path}/nowhere" in capsys.readouterr().err
+        raised.value.code == 2
+        and f"no such file or directory: {tmp_path / 'nowhere'}" in capsys.readouterr().err
     )

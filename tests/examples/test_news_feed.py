@@ -78,5 +78,6 @@ def test_missing_file_is_a_usage_error(
     with pytest.raises(SystemExit) as raised:
         example.main([str(tmp_path / "nowhere")])
     assert (
-        raised.value.code == 2 and f"no such file or directory: {tmp_path}/nowhere" in capsys.readouterr().err
+        raised.value.code == 2
+        and f"no such file or directory: {tmp_path / 'nowhere'}" in capsys.readouterr().err
     )
