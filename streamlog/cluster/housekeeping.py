@@ -34,7 +34,6 @@ from streamlog.broker.partitions.checkpointing import try_to_save
 from streamlog.broker.partitions.partition import Partition
 from streamlog.broker.turns.pending import INTERNAL_WAIT_MS, Pending, Tick
 from streamlog.broker.turns.retries import RETRY_MS, is_transient
-from streamlog.cluster.closing_cleanup import ClosingCleanup
 from streamlog.cluster.partition_cleaning import (
     compact_once,
     due_compaction,
@@ -79,6 +78,8 @@ class Housekeeping:
     """The log cleaner of one cluster. `run_now()` does all due work in the caller's thread."""
 
     def __init__(self, cluster: BrokerCluster) -> None:
+        from streamlog.cluster.closing_cleanup import ClosingCleanup  # only an owner needs it
+
         self._cluster = cluster
         self._service = Service(cluster.runtime, "streamlog-cleaner", self.serve)
         self.next_run_ms = self._next_expiry_ms = self._next_release_ms = 0

@@ -26,7 +26,6 @@ from streamlog.errors import ConfigError, StorageError
 from streamlog.errors.wording import invalid_argument, plural
 from streamlog.runtime import WARNING, Logger, Runtime, forks
 from streamlog.storage.directory import ClusterDirectory, absolute
-from streamlog.storage.memory_directories import memory_directory
 from streamlog.storage.owner_lock import locked_error
 
 if TYPE_CHECKING:
@@ -332,6 +331,8 @@ def _warn_of_tilde(text: str, stacklevel: int) -> None:
 
 def _directory(text: str, config: ClusterConfig) -> ClusterDirectory:
     if text.startswith(MEMORY):
+        from streamlog.storage.memory_directories import memory_directory
+
         return memory_directory(text[len(MEMORY) :])
     if text.startswith("~") and not os.path.exists(text):
         _warn_of_tilde(text, stacklevel=5)
