@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 from collections.abc import Callable
@@ -251,7 +252,7 @@ def test_oversized_line_is_reported(cli: Any, store: str) -> None:
 
 def test_missing_input_file_creates_nothing(cli: Any, store: str) -> None:
     cli("produce", "logs", "/nowhere/app.log", "--create").failed(
-        1, "cannot read /nowhere/app.log", "No such file"
+        1, "cannot read /nowhere/app.log", "not found" if os.name == "nt" else "No such file"
     )
     assert not Path(store).exists()
     cli("produce", "logs", "/", "--create").failed(1, "cannot read /")
