@@ -21,7 +21,8 @@ class Hooks:
         accepts_gaps: Whether the program may resume although unread input has been deleted.
         publishes_errors: Whether `Cluster.flow` shows why the program cannot run or keeps retrying.
         is_sql: Whether the steps are compiled from a query. Its aggregates then have no names, it decodes only the
-            columns in use, and its functions are not compared between runs.
+            columns in use, and only its `functions` are compared between runs.
+        functions: The user-defined functions that the query calls, by their uppercase names.
         orders_tables: Whether an input that is declared as a table is repartitioned if it has gained partitions.
     """
 
@@ -31,6 +32,7 @@ class Hooks:
 
     def __init__(self, faults: Faults | None = None) -> None:
         self.faults = faults
+        self.functions: dict[str, object] = {}
 
     def links(self) -> Links:
         """Return the applications that the program is chained to. It is called before each batch."""

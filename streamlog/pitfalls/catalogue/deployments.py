@@ -13,7 +13,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "function-edited",
         "A function before a store was edited, so the store mixes the results of two versions.",
-        "If the edit changes results, rebuild the store with `app.reset(store, publish=True)`.",
+        "If the edit changes results, call `app.reset(store, publish=True)`, or `REBUILD` the query.",
     ),
     Pitfall(
         "output-keeps-old-rows",
@@ -29,6 +29,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "insert-query-repeated",
         "The same INSERT ... SELECT already runs, so every row is written once more.",
         "TERMINATE the copy, and write INSERT INTO IF NOT EXISTS.",
+    ),
+    Pitfall(
+        "query-differs",
+        "IF NOT EXISTS found a different query with that name, and keeps it.",
+        "To apply the edit, write CREATE OR REPLACE instead.",
     ),
     Pitfall(
         "query-not-started",

@@ -18,6 +18,7 @@ from streamlog.sql.columns.cell_text import with_cell_text
 from streamlog.sql.columns.precedence import with_precedence
 from streamlog.sql.columns.rare_fields import find_fractions, find_other_spellings, with_rare_fields
 from streamlog.sql.columns.topic_source import TopicSource
+from streamlog.sql.functions.registry import user_defined
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import parse
 from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
@@ -283,6 +284,9 @@ class Planner:
 
     def application(self, entry: CatalogueEntry, hooks: Hooks | None = None) -> Streams:
         """Build the application for the query of a catalogue entry."""
+        if hooks is not None:
+            calls = (part for part in parts_of(query_of(entry)) if isinstance(part, syntax.Call))
+            hooks.functions = user_defined(call.name for call in calls)
         return self.query(entry).application(
             self._cluster, entry.name, self._target(entry), inserts=entry.into is not None, hooks=hooks
         )

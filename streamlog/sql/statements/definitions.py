@@ -16,16 +16,16 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import DIGITS_MAX, SqlType
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.parser import ScriptStatement, parse
-from streamlog.sql.parsing.tree_transforms import parts_of
+from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
 from streamlog.sql.persistent.catalogue.declaration_checks import check_options, event_time_error
 from streamlog.sql.persistent.catalogue.declarations import Declaration, declared
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.catalogue.options import OF_KEYS, options_of
 from streamlog.sql.persistent.common.rules import split_rules
 from streamlog.sql.persistent.common.star_expansion import expanded
+from streamlog.sql.persistent.edits.replacement import Replacement, deleted_input, split_decision
 from streamlog.sql.persistent.nested.query import NestedQuery
-from streamlog.sql.persistent.planner import Continuous, query_of, sources_of, spelled
-from streamlog.sql.persistent.replacement import Replacement, deleted_input, split_decision
+from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
 from streamlog.sql.semantics import SEMANTICS
@@ -86,6 +86,7 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     assert isinstance(made, syntax.CreateAs)
     before = context.catalogue.find(made.name)
     if before is not None and made.if_not_exists:
+        _warn_if_different(before, made)
         keep_running(context, before)
         return done(f"{made.name} already exists")
     if before is not None and (not made.or_replace or before.create is None):
@@ -155,13 +156,36 @@ def _start(
         replacement.apply()
         if replacement.is_edited and not replacement.rebuilds:
             sentences[0] = "; ".join([sentences[0], *replacement.notes])
-            if made.kind == "TABLE":
-                pitfalls.warn("replaced-table-keeps-rows", f"table {entry.name}", _EARLIER_ROWS, count=0)
+            if made.kind == "TABLE" and replacement.changes_rows:
+                subject, remedy = (
+                    f"table {entry.name}",
+                    f"Run REBUILD {entry.name} to compute all rows again.",
+                )
+                pitfalls.warn("replaced-table-keeps-rows", subject, _EARLIER_ROWS, count=0, remedy=remedy)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:
         sentences.append("Its join keeps rows indefinitely; limit that with a time range or RETENTION")
     return done(". ".join(sentences))
+
+
+def _warn_if_different(entry: CatalogueEntry, made: syntax.CreateAs) -> None:
+    """Warn if IF NOT EXISTS ignores an edit. A `*` is stored as its columns, so they are not compared."""
+    if not entry.query:
+        return
+    stored, given = query_of(entry), parsed_query(made.text)
+    if any(_is_star(item.expression) for item in given.select):
+        stored, given = replace(stored, select=()), replace(given, select=())
+    selected = (part for part in parts_of(given) if isinstance(part, syntax.Selected))
+    if not any(_is_star(item.expression) for item in selected) and fingerprint(stored) != fingerprint(given):
+        message = f"it keeps its stored query, which differs from this statement: {entry.query:.300}"
+        pitfalls.warn("query-differs", f"query {entry.name}", message, count=0)
+
+
+def _is_star(expression: syntax.Expression) -> bool:
+    return isinstance(expression, syntax.Star) or (
+        isinstance(expression, syntax.Field) and expression.name == "*"
+    )
 
 
 def keep_running(context: Context, entry: CatalogueEntry) -> None:

@@ -17,9 +17,14 @@ from streamlog.sql.parsing.parser import ScriptStatement
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry, create_text, declared_in
 from streamlog.sql.persistent.common.rules import OPTION as RULES_OPTION
 from streamlog.sql.persistent.common.rules import PLANNERS, split_rules
+from streamlog.sql.persistent.edits.rebuilding import (
+    ALLOW_LOSS,
+    StoredState,
+    describe_loss,
+    restoring_on_error,
+)
+from streamlog.sql.persistent.edits.replacement import split_decision
 from streamlog.sql.persistent.planner import spelled
-from streamlog.sql.persistent.rebuilding import ALLOW_LOSS, StoredState, describe_loss, restoring_on_error
-from streamlog.sql.persistent.replacement import split_decision
 from streamlog.sql.persistent.workers.error_policy import OPTIONS, split_policy
 from streamlog.sql.statements.definitions import done
 from streamlog.sql.typedefs import Parameters

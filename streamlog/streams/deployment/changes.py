@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from streamlog.config.durations import duration_ms
+from streamlog.config.durations import duration_ms, format_duration
 from streamlog.streams.rows.topology import THEN
 from streamlog.streams.steps.aggregates.rearrangement import Rearrangement
 
@@ -224,6 +224,23 @@ def _keeps_as_long(before: StorePart, store: StorePart) -> bool:
     return len(olds) == len(news) and all(
         new >= old - allowance_ms for old, new in zip(olds, news, strict=True)
     )
+
+
+def shortened_retention(before: StorePart, store: StorePart) -> str | None:
+    """Describe a retention that has become too short to keep the state, if there is one."""
+    olds, news = _keeps(before.arguments), _keeps(store.arguments)
+    if len(olds) != len(news) or _keeps_as_long(before, store):
+        return None
+    old, new = next(pair for pair in zip(olds, news, strict=True) if pair[1] < pair[0])
+    return (
+        f"its retention was lowered from {format_duration(old)} to {format_duration(new)}, "
+        "which deletes the older state"
+    )
+
+
+def has_windows(signature: str) -> bool:
+    """Return whether a store, or one before it, aggregates in windows."""
+    return _WINDOW.search(signature) is not None
 
 
 def has_other_columns_only(before: StorePart, store: StorePart) -> bool:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from streamlog.errors.wording import plural
 from streamlog.record import OffsetAndMetadata, TopicPartition
-from streamlog.streams.deployment.changes import StoreChange, compare_store
+from streamlog.streams.deployment.changes import StoreChange, compare_store, shortened_retention
 from streamlog.streams.deployment.findings import ACCEPT, FULL_RESET, PUBLISH, REBUILD, Finding, Kind
 from streamlog.streams.deployment.manifest import InputPart, Manifest, Offsets, Recorded, StorePart
 from streamlog.streams.rows.topology import changelog_topic
@@ -374,7 +374,8 @@ def _resumed_store(
         how = (
             difference(old, new)
             if old != new
-            else f"it had {before.arguments} where this one has {store.arguments}"
+            else shortened_retention(before, store)
+            or f"it had {before.arguments} where this one has {store.arguments}"
         )
         problem = f"store {name!r} was computed by a different program: {how}"
         if change.offers_accept and change.added:

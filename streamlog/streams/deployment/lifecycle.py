@@ -94,9 +94,9 @@ class Deployment:
                         f"it has run before without stores, or its internal topics were deleted: {message}"
                     )
                 subject = f"{self._program.subject}, store {finding.name!r}"
-                remedy = (
-                    "Run REBUILD to include earlier input" if self.parts.is_sql else ". ".join(finding.advice)
-                )
+                remedy = ". ".join(finding.advice)
+                if self.parts.is_sql:
+                    remedy = f"To compute it again from its input, run REBUILD {self._name}"
                 pitfalls.warn(_WARNINGS[finding.kind], subject, message, count=0, remedy=f"{remedy}.")
             if finding.kind is Kind.RESTORED:
                 self.restore_offsets()

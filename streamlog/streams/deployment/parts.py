@@ -84,7 +84,9 @@ def parts_of(program: Program, plans: list[Subtopology]) -> Parts:
             name.startswith(tuple(topology.generated_names)),
             tuple(sorted(topics_of(reached([node], lambda step: step.time_parents)))),
             tuple(sorted(step.store.name for step in upstream_of(node.parents) if step.store is not None)),
-            code=_code(program, _steps_before(node, lambda step: True)),
+            code=_query_code(program, name, signatures[name])
+            if program.hooks.is_sql
+            else _code(program, _steps_before(node, lambda step: True)),
         )
         for name, (spec, node) in logged.items()
     }
@@ -161,7 +163,7 @@ def _code(program: Program, steps: list[Node]) -> dict[str, str]:
     """Return the digest of each function of some steps, under a name that other aggregates do not affect."""
     digests = {}
     counts: Counter[str] = Counter()
-    for step in () if program.hooks.is_sql else steps:
+    for step in steps:
         counts[step.kind] += 1
         aggregates = program.aggregates.get(step.store.name) if step.store else None
         for number, function in enumerate(() if step.kind == "peek" else step.functions):
@@ -169,6 +171,16 @@ def _code(program: Program, steps: list[Node]) -> dict[str, str]:
             if digest := digest_of(function):
                 digests[f"{step.kind} {counts[step.kind]} {label}"] = digest
     return digests
+
+
+def _query_code(program: Program, store: str, signature: str) -> dict[str, str]:
+    """Return the digest of each user-defined function that a query's store, or the rows of its groups, depend on."""
+    return {
+        name: digest
+        for name, function in program.hooks.functions.items()
+        if (store in program.aggregates or f"{name}(" in signature.upper())
+        and (digest := digest_of(function))
+    }
 
 
 def tables_written_by(sink: Node) -> list[str]:

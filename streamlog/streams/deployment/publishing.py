@@ -6,8 +6,9 @@ differs from the topic is then written, so readers see no history, and publishin
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Collection
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.client.cluster.record_sizes import any_size
 from streamlog.streams.deployment.survey import read_committed
@@ -18,6 +19,8 @@ from streamlog.streams.tasks.key_window_store import ENTRY_MARK
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.streams.tasks.task import Task
+
+_WINDOW_START: Final = re.compile(rb"@(\d+)(?:-\d+)?\Z")
 
 
 class Publication:
@@ -47,13 +50,27 @@ class Publication:
 
         return open
 
-    def write(self, cluster: Cluster, topic: str, deletable: Collection[bytes] | None) -> None:
-        """Make a topic agree with the results. Other keys are deleted, but only those in `deletable` if it is given."""
+    def first_window_ms(self, topic: str) -> int | None:
+        """Return the start of the earliest window among a topic's results."""
+        return min(_window_starts(self.results.get(topic, {})).values(), default=None)
+
+    def write(
+        self, cluster: Cluster, topic: str, deletable: Collection[bytes] | None, since_ms: int | None
+    ) -> None:
+        """Make a topic agree with the results, and delete its other keys.
+
+        Args:
+            deletable: The only keys that may be deleted, or None for all.
+            since_ms: If given, the windows that start at or after this time may be deleted too.
+        """
         results = self.results.get(topic, {})
         written: dict[bytes | None, tuple[bytes | None, int]] = {}
         for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
             records = zip(part.values or (), part.timestamps or (), strict=True)
             written.update(zip(part.keys or (), records, strict=True))
+        if deletable is not None and since_ms is not None:
+            starts = _window_starts(written)
+            deletable = {*deletable, *(key for key, start_ms in starts.items() if start_ms >= since_ms)}
         with cluster.producer(**any_size(cluster)) as producer:
             for key, (value, timestamp) in written.items():
                 is_stale = value is not None and key is not None and key not in results
@@ -63,6 +80,11 @@ class Publication:
                 if value != written.get(key, (None, 0))[0]:
                     producer.send(topic, value, key=key, headers=headers, timestamp=timestamp)
             producer.flush()
+
+
+def _window_starts(keys: Collection[bytes | None]) -> dict[bytes, int]:
+    """Return the start time in each key that names a window."""
+    return {key: int(match[1]) for key in keys if key and (match := _WINDOW_START.search(key))}
 
 
 def result_keys(cluster: Cluster, application: str, stores: Collection[str]) -> set[bytes]:

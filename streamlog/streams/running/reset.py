@@ -28,6 +28,7 @@ from streamlog.errors import (
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.acceptance import accept
 from streamlog.streams.deployment.changelog_swap import finish_swap, swap_changelogs
+from streamlog.streams.deployment.changes import has_windows
 from streamlog.streams.deployment.comparison import known_manifest, retire, store_changes
 from streamlog.streams.deployment.findings import Kind, refusal
 from streamlog.streams.deployment.lifecycle import Deployment
@@ -193,7 +194,7 @@ def rebuild(
         raise KeyboardInterrupt(f"the rebuild of {subject} was stopped, and has changed nothing")
     _check_unchanged(program, committed)
     if sinks:
-        _publish(program, publication, sinks, part, engine.plans)
+        _publish(program, publication, sinks, part, engine.plans, manifest)
         manifest.outputs.update(
             (name, parts.outputs[name]) for name in parts.outputs.keys() & map(repr, sinks)
         )
@@ -214,15 +215,32 @@ def _check_unchanged(program: Program, committed: Mapping[TopicPartition, int]) 
 
 
 def _publish(
-    program: Program, publication: Publication, sinks: list[Node], part: Topology, plans: list[Subtopology]
+    program: Program,
+    publication: Publication,
+    sinks: list[Node],
+    part: Topology,
+    plans: list[Subtopology],
+    manifest: Manifest,
 ) -> None:
-    """Write the results of a rebuild. Only a query owns its output, so that it may delete any other key."""
+    """Write the results of a rebuild. Only a query owns its output, so that it may delete any other key.
+
+    An application deletes the keys of its old stores. Those have evicted their old windows, which are therefore
+    recognized by their keys, unless another sink shares the topic or their input may have been deleted.
+    """
     cluster = program.cluster
     make_computed_outputs(program, cluster, plans, set(publication.results))
     deletable = None if program.hooks.is_sql else result_keys(cluster, program.name, part.stores)
     named = {topic for topic in program.outputs for sink in sinks if sink.detail == repr(topic)}
+    shared = {node.detail for node in program.topology.nodes if node.kind == "to" and node not in sinks}
+    windowed = {name for name, store in manifest.stores.items() if has_windows(store.signature)}
+    had_windows = {sink.detail for sink in sinks if windowed.intersection(tables_written_by(sink))}
+    inputs = [manifest.inputs[topic] for topic in manifest.inputs.keys() & part.inputs]
+    is_complete = not any(known.first_offsets for known in inputs)
     for topic in sorted({*publication.results, *named}.intersection(cluster.topics)):
-        publication.write(cluster, topic, deletable)
+        since_ms = 0 if is_complete else publication.first_window_ms(topic)
+        publication.write(
+            cluster, topic, deletable, since_ms if repr(topic) in had_windows - shared else None
+        )
 
 
 def _rebuilt_with_new_inputs(

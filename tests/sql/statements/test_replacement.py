@@ -197,3 +197,52 @@ def test_a_setup_script_runs_at_every_start(tmp_path, caplog):
     with streamlog.open(tmp_path, sync="off") as cluster:
         cluster.sql("INSERT INTO big SELECT * FROM orders WHERE x = 1")
     assert caplog.messages[0].endswith("[insert-query-repeated]")
+
+
+WINDOWED = "SELECT city, {} FROM orders WINDOW TUMBLING (SIZE 1 HOUR, GRACE PERIOD {} MINUTES) GROUP BY city"
+
+
+def test_renamed_and_reordered_columns_keep_their_values_without_a_warning(cluster, caplog):
+    started(cluster, WINDOWED.format("SUM(x) s, COUNT(*) n", 1))
+    for name in ("total", "s"):
+        replace(cluster, WINDOWED.format(f"COUNT(*) n, SUM(x) {name}", 2))
+        assert rows(cluster, f"SELECT city, {name}, n FROM r") == [("a", 6, 2), ("b", 2, 1)]
+    assert not caplog.messages
+    replace(cluster, WINDOWED.format("COUNT(*) n, SUM(x) + 1 s", 2))
+    assert "Run REBUILD r " in caplog.text
+
+
+def test_renaming_a_column_of_final_results_needs_a_decision(cluster):
+    replace(cluster, WINDOWED.format("SUM(x) s", 1) + " EMIT FINAL")
+    with pytest.raises(SqlError, match=r"total would be NULL.*on_change='rebuild'"):
+        replace(cluster, WINDOWED.format("SUM(x) total", 1) + " EMIT FINAL")
+
+
+@pytest.mark.parametrize("options", ["on_change='rebuild'", "on_change='rebuild', allow_loss=true"])
+def test_an_edit_that_changes_no_row_is_not_rebuilt_from_incomplete_input(cluster, options):
+    started(cluster, WINDOWED.format("SUM(x) s", 1), options)
+    for partition in cluster.topic("orders"):
+        partition.delete_records(partition.high_watermark)
+    started(cluster, WINDOWED.format("SUM(x) s", 2), options)
+    assert rows(cluster, "SELECT city, s FROM r") == [("a", 12), ("b", 4)]
+
+
+@pytest.mark.parametrize("options", ["", "semantics='standard'"])
+def test_an_edited_function_warns_and_rebuild_corrects_the_table(cluster, caplog, options):
+    versions = (
+        (lambda x: x * 10, 0),
+        (lambda cents: cents * 10, 0),
+        (lambda x: x * 20, 1),
+    )
+    for function, warnings in versions:
+        cluster.sql.function(function, name="edited_fee", returns="INT")
+        started(cluster, BY_CITY.format("SUM(edited_fee(x)) s", ""), options)
+        assert caplog.text.count("run REBUILD r [function-edited]") == warnings
+    cluster.sql("REBUILD r")
+    assert rows(cluster, "SELECT * FROM r") == [("a", 360), ("b", 120)]
+
+
+def test_if_not_exists_warns_of_a_different_query(cluster, caplog):
+    for condition, warnings in (("x > 1", 0), ("X>1", 0), ("x > 2", 1)):
+        cluster.sql(f"CREATE STREAM IF NOT EXISTS big AS SELECT * FROM orders WHERE {condition}")
+        assert caplog.text.count("[query-differs]") == warnings

@@ -287,3 +287,37 @@ def test_an_edited_function_warns_and_a_published_rebuild_corrects_the_output(cl
         totals[row["city"].replace("c", "b")] += row["x"]
     assert latest(cluster, "sales") == totals
     assert len(list(read_records(cluster, "sales"))) == before + 2
+
+
+@pytest.mark.parametrize(
+    ("emit", "expires"), [("updates", False), ("final", False), ("updates", True)], ids=str
+)
+def test_a_published_rebuild_deletes_windows_that_the_store_has_evicted(cluster, emit, expires):
+    def version(least):
+        app = Streams(cluster, "shop")
+        rows = app.stream("orders", key="str", value="json", timestamp=col.at).filter(col.x >= least)
+        counts = rows.group_by_key().window(tumbling("1s", keep="1s")).count("n")
+        (counts.emit("final") if emit == "final" else counts).to("sales")
+        return app
+
+    ends = {}
+    for at, x in ((1_000, 1), (5_000, 1), (7_000, 0), (20_000, 1), (30_000, 1)):
+        send(cluster, [{"id": user, "x": x, "at": at} for user in "abcdefgh"])
+        ends = ends or {part.number: part.high_watermark for part in cluster.topic("orders")}
+    version(0).run(stop_at_end=True)
+    expected = {key: n for key, n in latest(cluster, "sales").items() if not key.endswith("@7000")}
+    assert "a@7000" in latest(cluster, "sales") and "a@1000" in expected
+    if expires:
+        for number, end in ends.items():
+            cluster.topic("orders")[number].delete_records(end)
+        version(0).accept("orders")
+    version(1).reset("n", publish=True)
+    assert latest(cluster, "sales") == expected
+
+
+def test_a_lowered_retention_is_named(cluster):
+    send(cluster, orders(random.Random(9), 0))
+    sales(cluster, ["n"], tumbling("1h", keep="7d")).run(stop_at_end=True)
+    assert "retention was lowered from 7d to 1d" in str(
+        sales(cluster, ["n"], tumbling("1h", keep="1d")).plan()
+    )

@@ -13,9 +13,20 @@ from streamlog.sql import syntax
 from streamlog.sql.functions.types import UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import fingerprint, parts_of
+from streamlog.sql.persistent.edits.rebuilding import (
+    ALLOW_LOSS,
+    StoredState,
+    describe_loss,
+    restoring_on_error,
+)
+from streamlog.sql.persistent.edits.results import (
+    column_definitions,
+    rename_fields,
+    renamed_columns,
+    row_clauses,
+)
 from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import query_of
-from streamlog.sql.persistent.rebuilding import ALLOW_LOSS, StoredState, describe_loss, restoring_on_error
 from streamlog.streams.deployment.changes import has_other_columns_only
 from streamlog.streams.deployment.comparison import known_manifest
 from streamlog.streams.deployment.findings import ACCEPT, REBUILD, Finding, Kind
@@ -66,6 +77,7 @@ class Replacement:
     """One validated replacement. Creating it changes nothing.
 
     Attributes:
+        changes_rows: Whether the new query could give other rows for the input that has been processed.
         rebuilds: Whether the state and the table are computed again.
         notes: The effects on state that is kept.
     """
@@ -88,8 +100,13 @@ class Replacement:
             self._reject(f"the query of {statement.name} must keep reading {', '.join(dropped)}")
         self._reloaded: list[str] = []
         self.notes: list[str] = []
-        conflicts = [*self._column_conflicts(), *self._state_conflicts()]
-        self.rebuilds = decision.on_change == REBUILD and bool(conflicts or self.is_edited)
+        self._old_names: dict[str, str] = {}
+        """The columns to rename in the table's topic, by their new names."""
+        self.changes_rows = self.is_edited
+        conflicts = [*self._column_conflicts(), *self._state_conflicts(), *self._compare_results()]
+        self.rebuilds = decision.on_change == REBUILD and bool(
+            conflicts or self.changes_rows or (self.is_edited and self._new.obstacle() is None)
+        )
         if conflicts or self.rebuilds:
             self._check_decision(conflicts)
 
@@ -104,6 +121,8 @@ class Replacement:
             if self.rebuilds:
                 self._new.rebuild(self._decision.allow_loss)
                 return
+            if self._old_names:
+                rename_fields(self._context.cluster, self._before.declared.topic, self._old_names)
             if self._reloaded:
                 rebuild(self._new.program, self._reloaded, is_alone=True)
             if self._decision.on_change == ACCEPT:
@@ -164,6 +183,31 @@ class Replacement:
                     self._reject(problem)
                 conflicts.append(Finding(Kind.CHANGED, name, problem, (REBUILD,)))
         return conflicts
+
+    def _compare_results(self) -> list[Finding]:
+        """Note how the edit affects the existing rows. Return a conflict if they would lose a renamed column."""
+        target, old_query, new_query = self._before.declared, query_of(self._before), query_of(self._after)
+        old = column_definitions(old_query, self._queries[0].columns)
+        new = column_definitions(new_query, self._queries[1].columns)
+        old_names = renamed_columns(old, new)
+        is_final = new_query.emit == "FINAL"  # Its readers expect each result once.
+        if target.value_format == "JSON" and target.is_wrapped and self._new.owns_table and not is_final:
+            self._old_names = old_names
+            new = {old_names.get(name, name): definition for name, definition in new.items()}
+        self.changes_rows = (
+            old != new
+            or (target.value_format in _POSITIONAL_FORMATS and list(old) != list(new))
+            or row_clauses(old_query) != row_clauses(new_query)
+            or repr(self._before.parameters) != repr(self._after.parameters)
+        )
+        if self._old_names or not (target.is_wrapped and self._new.owns_table):
+            return []
+        problem = "the column {} would be NULL in the existing rows, which call it {}"
+        return [
+            Finding(Kind.CHANGED, name, problem.format(name, was), (REBUILD, ACCEPT))
+            for name, was in old_names.items()
+            if name.upper() != was.upper()
+        ]
 
     def _state_conflicts(self) -> list[Finding]:
         """Return the reasons why the state cannot simply be kept."""

@@ -1,0 +1,1 @@
+"""Replace and rebuild persistent queries."""

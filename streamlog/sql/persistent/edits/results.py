@@ -1,0 +1,56 @@
+"""Find out how an edit of a query affects the rows that it has written, and rename their columns."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING
+
+import msgspec
+from msgspec.structs import replace
+
+from streamlog.client.cluster.record_sizes import any_size
+from streamlog.sql import syntax
+from streamlog.sql.parsing.tree_transforms import fingerprint
+from streamlog.streams.deployment.survey import read_committed
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+
+def column_definitions(query: syntax.Query, names: Iterable[str]) -> dict[str, object]:
+    """Return a comparable form of the expression of each result column."""
+    return {name: fingerprint(item.expression) for name, item in zip(names, query.select, strict=False)}
+
+
+def renamed_columns(old: Mapping[str, object], new: Mapping[str, object]) -> dict[str, str]:
+    """Return the old name of each column that has only a new name, given the `column_definitions` of two queries."""
+    dropped = {definition: name for name, definition in old.items() if name not in new}
+    return {name: dropped[each] for name, each in new.items() if name not in old and each in dropped}
+
+
+def row_clauses(query: syntax.Query) -> object:
+    """Return a comparable form of a query without its select list, grace periods and retentions."""
+    window = None if query.window is None else replace(query.window, grace_ms=None, retention_ms=None)
+    joins = tuple(replace(join, grace_ms=None) for join in query.joins)
+    return fingerprint(
+        replace(query, select=(), window=window, joins=joins, grace_ms=None, retention_ms=None)
+    )
+
+
+def rename_fields(cluster: Cluster, topic: str, old_names: Mapping[str, str]) -> None:
+    """Write the rows of a JSON table again with new field names. This is idempotent."""
+    rows: dict[tuple[int, bytes | None], tuple[bytes | None, int]] = {}
+    for part in read_committed(cluster, topic, {}, ("key", "value", "timestamp")):
+        keys = ((part.partition, key) for key in part.keys or ())
+        rows.update(zip(keys, zip(part.values or (), part.timestamps or (), strict=True), strict=True))
+    with cluster.producer(**any_size(cluster)) as producer:
+        for (partition, key), (value, timestamp) in rows.items():
+            try:
+                fields = msgspec.json.decode(value or b"{}", type=dict[str, msgspec.Raw])
+            except msgspec.DecodeError:  # The query has not written this record.
+                continue
+            if renamed := {new: fields[old] for new, old in old_names.items() if old in fields}:
+                kept = {name: field for name, field in fields.items() if name not in old_names.values()}
+                value = msgspec.json.encode(kept | renamed)
+                producer.send(topic, value, key=key, partition=partition, timestamp=timestamp)
+        producer.flush()
