@@ -63,7 +63,9 @@ def run(program: Program, stop_at_end: bool) -> None:
                     continue
                 if ends and engine.is_caught_up(ends):
                     # The others' last commits can advance a watermark here, which takes another batch.
-                    if engine.are_others_caught_up(ends) and not step(engine, timeout):
+                    # That step can also receive partitions, whose records have not been fetched yet.
+                    is_idle = engine.are_others_caught_up(ends) and not step(engine, timeout)
+                    if is_idle and engine.is_caught_up(ends):
                         break
                     engine.pause(PAUSE_MS)
                 elif ends and not engine.assignment:

@@ -25,6 +25,7 @@ from streamlog import (
 )
 from streamlog.errors import ConfigError
 from streamlog.streams.deployment.code_digests import digest_of
+from streamlog.streams.running.engine import Engine
 from streamlog.streams.running.main_loop import opened
 from streamlog.streams.running.planning import checked_deployment, plan_topology
 from streamlog.testing import read_records
@@ -321,3 +322,16 @@ def test_a_lowered_retention_is_named(cluster):
     assert "retention was lowered from 7d to 1d" in str(
         sales(cluster, ["n"], tumbling("1h", keep="1d")).plan()
     )
+
+
+def test_stop_at_end_processes_partitions_that_arrive_in_its_last_step(cluster, monkeypatch):
+    step, is_caught_up, empty_steps = Engine.step, Engine.is_caught_up, [0, 0]
+    # The process has no partitions after one step, has given up on the others, and is assigned in the next step.
+    monkeypatch.setattr(Engine, "step", lambda *args: empty_steps.pop() if empty_steps else step(*args))
+    monkeypatch.setattr(Engine, "is_caught_up", lambda *args: bool(empty_steps) or is_caught_up(*args))
+    monkeypatch.setattr(
+        Engine, "are_others_caught_up", lambda engine, ends: bool(empty_steps or engine.assignment)
+    )
+    send(cluster, orders(random.Random(10), 0))
+    sales(cluster, ["n"]).run(stop_at_end=True)
+    assert latest(cluster, "sales") == {city: {"n": 8} for city in "abc"}
