@@ -98,7 +98,7 @@ def log_totals() -> None:
         return
     from streamlog.pitfalls.catalogue import PITFALLS
 
-    texts = []
+    messages = []
     with _lock:
         for name, subjects in _counts.items():
             pitfall = PITFALLS[name]
@@ -106,8 +106,8 @@ def log_totals() -> None:
                 if count.total > count.logged:
                     count.logged = count.total
                     affected = f"this warning has affected {plural(count.total, pitfall.unit)} in total"
-                    texts.append(f"{subject}: {affected} [{name}]")
-    for text in texts:
+                    messages.append(f"{subject}: {affected} [{name}]")
+    for text in messages:
         Logger(LOGGER).log(WARNING, "%s", text)
 
 
@@ -117,9 +117,9 @@ atexit.register(log_totals)
 def take() -> list[str]:
     """Return the first message of each warning so far, and reset them all, so that they are logged again."""
     with _lock:
-        texts = [count.text for subjects in _counts.values() for count in subjects.values()]
+        messages = [count.text for subjects in _counts.values() for count in subjects.values()]
         _counts.clear()
-    return texts
+    return messages
 
 
 def checked_names(names: object, option: str = "ignore_warnings") -> frozenset[str]:

@@ -11,8 +11,8 @@ class Pitfall(msgspec.Struct, frozen=True):
     name: str
     """The stable name that ends the message. Programs pass it to `ignore_warnings`, so it never changes."""
     explanation: str
-    """What goes wrong, in a sentence, for the manual."""
+    """The problem, in a sentence, for the manual."""
     remedy: str
-    """What to do, in a sentence, for the message and the manual."""
+    """The advice, in a sentence, for the message and the manual."""
     unit: str = "record"
-    """What the warning counts."""
+    """The noun for the things that the warning counts."""
