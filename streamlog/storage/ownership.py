@@ -101,7 +101,7 @@ def live_owner(path: AnyPath) -> Owner | None:
     # The kernel returns the list in pieces, and skips a line if another lock is released between two of them.
     for _ in range(LISTINGS_MAX):
         try:
-            with open(PROC_LOCKS, encoding="ascii", errors="replace") as file:
+            with open(PROC_LOCKS, encoding="utf-8", errors="replace") as file:
                 lines = file.read().splitlines()
         except OSError:
             return owner if _is_alive(owner) and _is_locked(lock_file) else None

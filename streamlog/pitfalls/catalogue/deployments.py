@@ -8,7 +8,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "aggregate-starts-empty",
         "An aggregate was added to a store that has results, so it covers only later records.",
-        "To include earlier records, rebuild the store with `app.reset(store)`, or the query with `REBUILD`.",
+        "To include earlier records, call `app.reset(store, publish=True)`, or `REBUILD` the query.",
     ),
     Pitfall(
         "function-edited",

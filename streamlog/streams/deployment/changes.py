@@ -220,18 +220,18 @@ def _keeps_as_long(before: StorePart, store: StorePart) -> bool:
     """Return whether no retention has become shorter, except as a result of a shorter grace period."""
     graces = zip(_graces(before.signature), _graces(store.signature), strict=False)
     allowance_ms = max([0, *(old - new for old, new in graces)])
-    olds, news = _keeps(before.arguments), _keeps(store.arguments)
-    return len(olds) == len(news) and all(
-        new >= old - allowance_ms for old, new in zip(olds, news, strict=True)
+    old_keeps, new_keeps = _keeps(before.arguments), _keeps(store.arguments)
+    return len(old_keeps) == len(new_keeps) and all(
+        new >= old - allowance_ms for old, new in zip(old_keeps, new_keeps, strict=True)
     )
 
 
 def shortened_retention(before: StorePart, store: StorePart) -> str | None:
     """Describe a retention that has become too short to keep the state, if there is one."""
-    olds, news = _keeps(before.arguments), _keeps(store.arguments)
-    if len(olds) != len(news) or _keeps_as_long(before, store):
+    old_keeps, new_keeps = _keeps(before.arguments), _keeps(store.arguments)
+    if len(old_keeps) != len(new_keeps) or _keeps_as_long(before, store):
         return None
-    old, new = next(pair for pair in zip(olds, news, strict=True) if pair[1] < pair[0])
+    old, new = next(pair for pair in zip(old_keeps, new_keeps, strict=True) if pair[1] < pair[0])
     return (
         f"its retention was lowered from {format_duration(old)} to {format_duration(new)}, "
         "which deletes the older state"
