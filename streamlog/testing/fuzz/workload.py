@@ -257,6 +257,10 @@ class Workload:
             )
         last[metadata.partition] = metadata.offset
 
+    def _is_done(self) -> bool:
+        """Return `is_finished`. mypy does not know that another actor can change it inside a loop."""
+        return self.is_finished
+
     def _consume_in_group(self, rng: random.Random) -> None:
         group = self.cluster.consumer_group(
             "group",
@@ -280,7 +284,7 @@ class Workload:
                         self._attempt("commit", consumer.commit)
                     elif records is None:
                         self.simulation.sleep(0.1)
-                    if self.is_finished:
+                    if self._is_done():
                         break
             finally:
                 self._attempt("leave", consumer.close)
