@@ -397,7 +397,7 @@ def test_snapshot_held_open_for_a_minute_is_logged_once(
 
 
 def test_failed_run_is_recorded_and_retried(clocked: Clocked, monkeypatch: pytest.MonkeyPatch) -> None:
-    def full(house: Housekeeping, *_: bool) -> None:
+    def full(house: Housekeeping, **_: bool) -> None:
         raise StorageError("EIO")
 
     clocked.clock.advance(FIRST_RUN_AFTER_MS)

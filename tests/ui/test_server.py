@@ -187,8 +187,12 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.core.group.lag"] = ["partition_lag", "partitions_read"]  # a rule without state or I/O
     public["streamlog.values.times"] = ["EPOCH", "epoch_ms", "timestamp_of"]  # likewise
     public["streamlog.values.numbers"] = ["with_finite_numbers"]  # likewise
+    public["streamlog.client.recording"] = ["total_of"]  # likewise
+    public["streamlog.client.cluster.letters"] = ["ERROR_HEADER"]  # likewise
+    public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]
     public["streamlog.client.cluster.staleness"] = staleness.__all__  # these accept every kind of cluster
     public["streamlog.client.cluster.queue_reports"] = ["QueueReport", "queue_names", "queue_reports"]
+    public["streamlog.client.queues"] = ["operations"]  # shared with the queues command
     public["streamlog.backends.local.opening"] = ["discard_if_unused"]
     checked = 0
     for file in UI.rglob("*.py"):

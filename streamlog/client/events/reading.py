@@ -8,9 +8,10 @@ sees. A read then waits until the key's records that were already in the log are
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from streamlog.broker.partitions.reading import corrupt_at
+from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.retrying import DEFAULT_TIMEOUT_MS, TRANSIENT_ERRORS
 from streamlog.core.replica.leadership import is_readable
 from streamlog.errors import ClosedError, CorruptRecordError, OffsetNotAvailableError
@@ -20,6 +21,7 @@ from streamlog.storage.log import indexed_end
 if TYPE_CHECKING:
     from streamlog.broker.partitions.partition import Partition
     from streamlog.client.backend import LogBackend
+    from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.replica.replica import ReplicaState
     from streamlog.record import Record
 
@@ -89,8 +91,13 @@ def _has_owner(backend: Any) -> bool:
     return not backend.directory.read_only or backend.owner_incarnation() is not None
 
 
+def has_key_index(cluster: Cluster, topic: str) -> bool:
+    """Return whether `records_between` can read a topic."""
+    return not is_remote(cluster) and bool(backend_of(cluster).topic_config(topic).event_store)
+
+
 def records_between(
-    backend: LogBackend, topic: str, number: int, key: bytes, start_offset: int, end_offset: int
+    cluster: Cluster, topic: str, number: int, key: bytes, start_offset: int, end_offset: int
 ) -> list[Record]:
     """Return a key's committed records in a range of any partition, as bytes. They include resent copies."""
 
@@ -98,7 +105,7 @@ def records_between(
         start, end = max(start_offset, view.log_start_offset), min(end_offset, view.high_watermark)
         return reader.read(key, start, end)[0]
 
-    return read_key(backend, topic, number, key, read, keeps_copies=True)
+    return read_key(cast("LogBackend", backend_of(cluster)), topic, number, key, read, keeps_copies=True)
 
 
 def index_progress(backend: LogBackend, topic: str, number: int) -> tuple[int, int]:

@@ -11,19 +11,17 @@ from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
-from streamlog.client.cluster.internals import backend_of, is_remote
 from streamlog.client.cluster.staleness import reject_recreated_topics
-from streamlog.client.events.reading import records_between
+from streamlog.client.events.reading import has_key_index, records_between
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 
 if TYPE_CHECKING:
     from streamlog import Cluster
-    from streamlog.client.backend import LogBackend
 
 POLL_RECORDS_MAX: Final = 5_000
 RUN_GAP: Final = 20
@@ -143,7 +141,7 @@ class Scanner:
     def scan(self, ranges: Ranges) -> Matches:
         """Return the matches in the ranges."""
         ranges = {number: bounds for number, bounds in ranges.items() if bounds[0] < bounds[1]}
-        if self._filter.key is not None and self._is_event_store():
+        if self._filter.key is not None and has_key_index(self._cluster, self._topic):
             return self._look_up(self._filter.key, ranges)
         matches: Matches = {number: [] for number in ranges}
         if self._filter.where:
@@ -171,18 +169,13 @@ class Scanner:
             )
         return matches
 
-    def _is_event_store(self) -> bool:
-        return not is_remote(self._cluster) and bool(
-            backend_of(self._cluster).topic_config(self._topic).event_store
-        )
-
     def _look_up(self, key: bytes, ranges: Ranges) -> Matches:
         """Find a key's records in the index of an event store."""
         since, until = self._filter.period or (-math.inf, math.inf)
-        backend, matches = cast("LogBackend", backend_of(self._cluster)), {}
+        matches: Matches = {}
         for number, (start, end) in ranges.items():
             self._check_cancelled()
-            records = records_between(backend, self._topic, number, key, start, end)
+            records = records_between(self._cluster, self._topic, number, key, start, end)
             matches[number] = [
                 (record.offset, record.timestamp) for record in records if since <= record.timestamp < until
             ]

@@ -8,9 +8,9 @@ from typing import Any, Final
 from flask import Blueprint, Response, request
 from werkzeug.exceptions import BadRequest, NotFound
 
+from streamlog import Record
 from streamlog.client.cluster.queue_reports import QueueReport
 from streamlog.client.queues import operations
-from streamlog.record import Record
 from streamlog.ui.browsing.values import decode, preview
 from streamlog.ui.charts import sparkline
 from streamlog.ui.formatting import count_of
