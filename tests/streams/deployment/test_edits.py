@@ -157,7 +157,7 @@ def test_aggregates_of_a_table_can_be_reordered_but_a_new_one_needs_a_rebuild(cl
     for names in (("n", "high", "xs"), ("xs", "high"), ("high", "total", "xs")):
         app = version(*names)
         if "total" in names:
-            assert [finding.remedies for finding in app.plan().findings] == [("rebuild",)]
+            assert [finding.remedies for finding in app.plan().findings] == [("publish", "rebuild")]
             app.reset("sales")
         rows = send(cluster, orders(generator, 0))
         app.run(stop_at_end=True)
