@@ -157,7 +157,7 @@ def test_aggregates_of_a_table_can_be_reordered_but_a_new_one_needs_a_rebuild(cl
     for names in (("n", "high", "xs"), ("xs", "high"), ("high", "total", "xs")):
         app = version(*names)
         if "total" in names:
-            assert [finding.remedies for finding in app.plan().findings] == [("publish", "rebuild")]
+            assert [finding.remedies for finding in app.plan().findings] == [("rebuild",)]
             app.reset("sales")
         rows = send(cluster, orders(generator, 0))
         app.run(stop_at_end=True)
@@ -188,7 +188,7 @@ def test_other_windows_cannot_be_accepted(cluster, windows):
     send(cluster, orders(random.Random(6), 0))
     sales(cluster, ["n"], tumbling("1h")).run(stop_at_end=True)
     app = sales(cluster, ["n"], windows)
-    assert [finding.remedies for finding in app.plan().findings] == [("rebuild",)]
+    assert [finding.remedies for finding in app.plan().findings] == [("publish", "rebuild")]
     with pytest.raises(ConfigError, match="cannot be accepted"):
         app.accept("sales")
 
