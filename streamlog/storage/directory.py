@@ -59,13 +59,7 @@ from streamlog.storage.format_file import (
 )
 from streamlog.storage.journal_format import JOURNAL_FILE, UNCLOSED_FILE, read_steady_state
 from streamlog.storage.owner_lock import acquire_lock, free_lock, guest_pids, held_locks, unlock
-from streamlog.storage.ownership import (
-    GUESTS,
-    LOCK_FILE,
-    Owner,
-    read_owner,
-    write_owner,
-)
+from streamlog.storage.ownership import GUESTS, LOCK_FILE, Owner, read_owner, write_owner
 from streamlog.storage.permissions import give_away, id_of_group, share_with_group
 from streamlog.storage.recovery import enter
 

@@ -10,19 +10,14 @@ from typing import TYPE_CHECKING, Any, Final, Literal
 
 import lmdb
 
-from streamlog.errors import (
-    CorruptStoreError,
-    StorageError,
-)
+from streamlog.errors import CorruptStoreError, StorageError
 from streamlog.runtime import ThreadWaiter, platform
 from streamlog.storage import filesystem
 from streamlog.storage.filesystem import DATA_FILE, remove_files
 from streamlog.storage.lmdb_errors import are_spare_pages, named
 from streamlog.storage.lock_file import LockFileClaim, wait_for_initialization
 from streamlog.storage.map_size import DISK_BYTES_MIN
-from streamlog.storage.statistics import (
-    is_being_read,
-)
+from streamlog.storage.statistics import is_being_read
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,29 +9,13 @@ Invariants:
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import msgspec
 
-from streamlog.errors import (
-    CorruptStoreError,
-    NotAStreamlogDirectoryError,
-    UnsupportedFormatError,
-)
-from streamlog.storage.filesystem import (
-    FORMAT_FILE,
-    LOST_AND_FOUND,
-    failed,
-    sync_file,
-    write_atomically,
-)
-from streamlog.storage.ownership import (
-    LOCK_FILE,
-    read_text,
-)
-
-if TYPE_CHECKING:
-    pass
+from streamlog.errors import CorruptStoreError, NotAStreamlogDirectoryError, UnsupportedFormatError
+from streamlog.storage.filesystem import FORMAT_FILE, LOST_AND_FOUND, failed, sync_file, write_atomically
+from streamlog.storage.ownership import LOCK_FILE, read_text
 
 FORMAT_TEMP_FILE: Final = "FORMAT.new"
 FORMAT_MAGIC: Final = "streamlog-store"

@@ -3,25 +3,14 @@
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from streamlog.errors import (
-    StorageError,
-)
+from streamlog.errors import StorageError
 from streamlog.runtime import platform
 from streamlog.storage.directory import ClusterDirectory
-from streamlog.storage.filesystem import (
-    free_bytes,
-    remove_tree,
-    temporary_directories,
-)
-from streamlog.storage.format_file import (
-    ensure_format,
-)
+from streamlog.storage.filesystem import free_bytes, remove_tree, temporary_directories
+from streamlog.storage.format_file import ensure_format
 from streamlog.storage.owner_lock import acquire_lock
-
-if TYPE_CHECKING:
-    pass
 
 SHARED_MEMORY: Final = "/dev/shm" if platform.IS_LINUX else ""
 MEMORY_BYTES_MIN: Final = 256 * 1024 * 1024
@@ -71,10 +60,12 @@ def sweep_memory(base: str | os.PathLike[str]) -> int:
     removed = 0
     mine = f"{MEMORY_PREFIX}{platform.user_id()}-"
     for location in sorted(os.path.join(base, name) for name in os.listdir(base) if name.startswith(mine)):
+        if platform.IS_WINDOWS and not _has_exited(os.path.basename(location).removeprefix(mine)):
+            continue  # it may be a temporary store that is about to be locked
         try:
             descriptor = acquire_lock(location, create=False)
         except FileNotFoundError:
-            if platform.IS_WINDOWS and _has_exited(os.path.basename(location).removeprefix(mine)):
+            if platform.IS_WINDOWS:
                 remove_tree(location)  # its owner could not delete the files that were still open
                 continue
             try:

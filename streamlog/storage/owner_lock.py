@@ -15,23 +15,12 @@ import os
 import weakref
 from typing import TYPE_CHECKING, Final
 
-from streamlog.errors import (
-    ClusterLockedError,
-)
+from streamlog.errors import ClusterLockedError
 from streamlog.runtime import forks, platform
 from streamlog.runtime.clock import give_way
-from streamlog.storage.filesystem import (
-    FILE_MODE,
-    failed,
-)
+from streamlog.storage.filesystem import FILE_MODE, failed
 from streamlog.storage.lmdb_errors import is_inherited
-from streamlog.storage.ownership import (
-    GUESTS,
-    LOCK_FILE,
-    pid_namespace,
-    read_owner,
-    write_owner,
-)
+from streamlog.storage.ownership import GUESTS, LOCK_FILE, pid_namespace, read_owner, write_owner
 
 if TYPE_CHECKING:
     from streamlog.storage.directory import ClusterDirectory
