@@ -89,9 +89,9 @@ def _abort(copy: Path, exit_code: int, terminal: Terminal) -> None:
 def _used_bytes(directory: Path) -> int:
     """Return the total size of the data files."""
     total = 0
-    for file in directory.glob("*/data.mdb"):
-        try:
+    try:
+        for file in directory.glob("*/data.mdb"):
             total += file.stat().st_size
-        except OSError:
-            continue  # renamed since it was listed
+    except OSError:
+        pass  # the finished copy was renamed while it was being listed
     return total
