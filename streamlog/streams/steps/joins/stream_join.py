@@ -308,11 +308,13 @@ def _merged(left: RowBatch | None, right: RowBatch | None) -> JoinBatch:
         if rows and has_none(rows.shown):
             rows = rows.where([value is not None for value in rows.shown])
         if rows:
-            headers = (rows.headers or [()] * len(rows)) if has_headers else ()
-            columns: tuple[Sequence[Any], ...]
-            columns = [side] * len(rows), rows.keys, rows.timestamps, rows.shown, rows.order, headers
-            for column, more in zip(batch, columns, strict=True):
-                column += more
+            batch.sides.extend([side] * len(rows))
+            batch.keys.extend(rows.keys)
+            batch.timestamps.extend(rows.timestamps)
+            batch.values.extend(rows.shown)
+            batch.order.extend(rows.order)
+            if has_headers:
+                batch.headers.extend(rows.headers or [()] * len(rows))
     if not left or not right:
         return batch
     indexes = sorted(range(len(batch.order)), key=batch.order.__getitem__)
