@@ -1,6 +1,6 @@
-"""The column types that accompany records read from CSV.
+"""The column types that accompany records read from CSV, a database or Parquet.
 
-The value of such a record is a JSON object of strings, exactly as they appear in the file. A record header
+The value of a CSV record is a JSON object of strings, exactly as they appear in the file. A record header
 gives the type and spelling of each column that is not a string:
 
     value                     {"id":"007","price":"1.234,50","day":"01.03.2024"}
@@ -20,6 +20,12 @@ gives the type and spelling of each column that is not a string:
 Apply the header to each record separately. Files in one topic can differ, and so can rows of one file: an
 `integer` column becomes `double` at its first fraction, and a cell that does not fit its column is a string.
 
+A source that has types of its own writes native JSON values: numbers, booleans, nulls, ISO 8601 times and base64.
+Its header has another name and no spellings. It adds the type `binary`, and a decimal's precision and scale:
+
+    value                     {"id":7,"price":1234.50,"day":"2024-03-01","logo":"AAE="}
+    streamlog.field-types     {"id":"integer","price":"decimal:10,2","day":"date","logo":"binary"}
+
 Example:
     ```python
     row = json.loads(record.value)
@@ -30,6 +36,8 @@ Example:
 
 from __future__ import annotations
 
+import re
+from base64 import b64decode
 from collections.abc import Callable, Iterable, Mapping
 from datetime import datetime
 from decimal import Decimal
@@ -41,10 +49,13 @@ import msgspec
 
 from streamlog.files.number_cells import parse_number
 from streamlog.values.inference import INTEGERS
+from streamlog.values.numbers import EXACT, NON_FINITE
 from streamlog.values.times import parse_date, parse_time, parse_timestamp
 
 HEADER: Final = "streamlog.column-types"
-"""The name of the record header."""
+"""The name of the record header for cells of text."""
+NATIVE_HEADER: Final = "streamlog.field-types"
+"""The name of the record header for native JSON values."""
 NUMBERS: Final = ("integer", "decimal", "double")
 DATES: Final = ("date", "timestamp", "timestamptz")
 TYPES: Final = ("string", "boolean", *NUMBERS, *DATES, "time")
@@ -56,7 +67,7 @@ SCHEMA_TYPES: Final = {
 """The type for each kind of `values.shapes` that is neither a string nor nested."""
 ARROW_TYPES: Final = {
     "boolean": "bool", "integer": "int64", "double": "double", "date": "date32", "time": "time64[us]",
-    "timestamp": "timestamp[us]", "timestamptz": "timestamp[us, tz=UTC]",
+    "timestamp": "timestamp[us]", "timestamptz": "timestamp[us, tz=UTC]", "binary": "binary",
 }  # fmt: skip
 """The Arrow type for each type that has no parameters. The Parquet sink stores these names with its positions."""
 DECIMAL_MARKS: Final = (".", ",")
@@ -69,6 +80,7 @@ _FORMULA_ERRORS: Final = (
 MISSING: Final = frozenset({"", "-", "na", "n/a", "nan", "null", "none", "\\n", *_FORMULA_ERRORS})
 """Cells, in lower case, that mean null in a column that is not a string."""
 _ALL_BOOLEANS: Final = {**BOOLEANS, "t": True, "f": False, "y": True, "n": False, "1": True, "0": False}
+_SIZED_DECIMAL: Final = re.compile(r"decimal:([0-9]{1,3}),([0-9]{1,3})")
 
 Converter = Callable[[Any], Any]
 
@@ -82,14 +94,23 @@ class ColumnTypes:
         converters: For the same columns, a function from a cell to its Python value. It never raises and
             never drops data: it returns None for a missing value, and any other cell that does not fit
             unchanged.
+        is_native: Whether the values are native JSON, as opposed to cells of text. Only null is then missing.
+        digits: The precision and scale of each decimal column that declares them.
     """
 
-    def __init__(self, specs: Mapping[str, str]) -> None:
+    def __init__(self, specs: Mapping[str, str], is_native: bool = False) -> None:
         """Create the types from a `TYPE` or `TYPE:SPELLING` per column. Unknown ones are read as strings."""
-        known = {name: spec for name, spec in specs.items() if is_spec(spec) and spec != "string"}
+        is_known, create = (_is_native_spec, _native_converter) if is_native else (is_spec, converter)
+        known = {name: spec for name, spec in specs.items() if is_known(spec) and spec != "string"}
+        self.is_native = is_native
         self.specs: dict[str, str] = known
         self.types: dict[str, str] = {name: spec.partition(":")[0] for name, spec in known.items()}
-        self.converters: dict[str, Converter] = {name: converter(spec) for name, spec in known.items()}
+        self.converters: dict[str, Converter] = {name: create(spec) for name, spec in known.items()}
+        self.digits: dict[str, tuple[int, int]] = {
+            name: (int(sized[1]), int(sized[2]))
+            for name, spec in known.items()
+            if (sized := _SIZED_DECIMAL.fullmatch(spec))
+        }
 
     def convert(self, row: dict[str, Any]) -> dict[str, Any]:
         """Replace the cells of a decoded record value with Python values, in place, and return `row`."""
@@ -100,10 +121,10 @@ class ColumnTypes:
 
 
 @lru_cache(256)
-def column_types(header: bytes) -> ColumnTypes:
+def column_types(header: bytes, is_native: bool = False) -> ColumnTypes:
     """Parse the value of the header. A malformed one describes no columns, so all cells remain strings."""
     try:
-        return ColumnTypes(msgspec.json.decode(header, type=dict[str, str]))
+        return ColumnTypes(msgspec.json.decode(header, type=dict[str, str]), is_native)
     except (msgspec.DecodeError, UnicodeDecodeError):
         return ColumnTypes({})
 
@@ -113,7 +134,22 @@ def types_of(headers: Iterable[tuple[str, bytes | None]]) -> ColumnTypes | None:
     for name, value in headers:
         if name == HEADER and value:
             return column_types(value)
+        if name == NATIVE_HEADER and value:
+            return column_types(value, True)
     return None
+
+
+def native_headers(specs: Mapping[str, str | None]) -> tuple[tuple[str, bytes], ...]:
+    """Return the headers for rows of native JSON values. Strings and columns without a type are left out."""
+    typed = {name: spec for name, spec in specs.items() if spec not in (None, "string")}
+    return ((NATIVE_HEADER, msgspec.json.encode(typed)),) if typed else ()
+
+
+def decimal_spec(precision: int | None, scale: int | None) -> str:
+    """Return the type of a native decimal column, with its digits if they are known."""
+    if precision is None or scale is None or not 0 <= scale <= precision < 1_000:
+        return "decimal"
+    return f"decimal:{precision},{scale}"
 
 
 def is_spec(spec: str) -> bool:
@@ -140,6 +176,39 @@ def converter(spec: str) -> Converter:
         return value
 
     return convert
+
+
+def _is_native_spec(spec: str) -> bool:
+    return spec in (*TYPES, "binary") or _SIZED_DECIMAL.fullmatch(spec) is not None
+
+
+def _native_converter(spec: str) -> Converter:
+    """Return the function that converts native JSON values of a valid `spec`."""
+    parser_for = _native_parsers(spec).get
+
+    def convert(cell: Any) -> Any:
+        parse = parser_for(type(cell))
+        try:
+            value = None if parse is None else parse(cell)
+        except (ValueError, ArithmeticError):
+            return cell
+        return cell if value is None else value
+
+    return convert
+
+
+def _native_parsers(spec: str) -> dict[type, Converter]:
+    """Return a parser for each Python type of decoded JSON that needs one."""
+    if spec.startswith("decimal"):
+        zero = Decimal(0).scaleb(-int(spec.partition(",")[2] or 0))  # adding it pads, and never rounds
+        return dict.fromkeys((int, float, Decimal), lambda cell: EXACT.add(Decimal(str(cell)), zero))
+    parsers: dict[str, dict[type, Converter]] = {
+        "integer": {},
+        "boolean": {int: {0: False, 1: True}.get},
+        "double": {int: float, Decimal: float, str: {name: float(name) for name in NON_FINITE}.get},
+        "binary": {str: lambda cell: b64decode(cell, validate=True)},
+    }
+    return parsers[spec] if spec in parsers else {str: _parser(spec)}
 
 
 def _parser(spec: str) -> Callable[[str], Any]:
