@@ -137,6 +137,15 @@ def test_cluster_waits_for_a_producer_that_another_thread_is_closing(cluster: An
     assert future.result().offset == 0 and cluster.closed
 
 
+@pytest.mark.parametrize("cluster", ["guest"], indirect=True)
+def test_only_one_closing_thread_leaves_a_shared_directory(cluster: Any, monkeypatch: Any) -> None:
+    barrier, leave, leaving = threading.Barrier(THREADS), cluster._backend._leave, []
+    cluster._called_before_closing["meet"] = lambda: barrier.wait(SECONDS_MAX)
+    monkeypatch.setattr(cluster._backend, "_leave", lambda: leaving.append(1) or leave())
+    together(lambda _: cluster.close())
+    assert leaving == [1] and cluster.closed
+
+
 @embedded
 def test_threads_register_a_serializers_schema_once(cluster: Any) -> None:
     with cluster.producer(value_serializer=serde.avro(Order)) as producer:

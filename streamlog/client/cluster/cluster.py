@@ -708,6 +708,10 @@ class Cluster(
             if not opened.is_shared:
                 opened.close()
                 return
+            thread = opened.backend.runtime.caller()
+            if opened.closing_thread not in (None, thread):
+                return
+            opened.closing_thread = thread
             opened.unregister()
         opened.close()  # the threads of a shared directory need the lock until they have stopped
 

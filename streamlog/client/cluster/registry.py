@@ -25,7 +25,17 @@ MEMORY: Final = ":memory:"
 class OpenCluster:
     """A backend and the `Cluster` objects that share it. The backend closes when the last of them does."""
 
-    __slots__ = ("backend", "admin", "clients", "key", "options", "handles", "is_shared", "__weakref__")
+    __slots__ = (
+        "backend",
+        "admin",
+        "clients",
+        "key",
+        "options",
+        "handles",
+        "is_shared",
+        "closing_thread",
+        "__weakref__",
+    )
 
     def __init__(
         self, backend: Backend, admin: Admin, clients: ClientFactory, key: object, options: dict[str, Any]
@@ -38,6 +48,8 @@ class OpenCluster:
         self.handles: dict[Cluster, None] = {}
         self.is_shared = False
         """Whether it is a shared directory, which is closed without the registry's lock."""
+        self.closing_thread: int | None = None
+        """The thread that closes a shared directory. Only it may repeat the call, after an interrupt."""
 
     def close(self) -> None:
         """Close and unregister the backend.
