@@ -14,6 +14,8 @@ Example:
             for record in consumer:
                 print(record)
     ```
+
+PYTEST_DONT_REWRITE: without this marker, pytest warns if streamlog was imported before it started.
 """
 
 import gc as _gc

@@ -243,7 +243,7 @@ def test_package_is_not_rewritten(pytester: pytest.Pytester) -> None:
         """.replace("PATH", repr(errors.__spec__.submodule_search_locations[0].rpartition(os.sep)[:1]))
     )
     options = ["-p", "marking", "-p", "pytest_streamlog", "-p", "no:benchmark"]
-    pytester.runpytest_inprocess(*options).assert_outcomes(passed=1)
+    pytester.runpytest_inprocess(*options).assert_outcomes(passed=1, warnings=0)
 
 
 def test_checking_another_cluster_than_the_applications_is_reported(run: Run) -> None:
