@@ -54,7 +54,7 @@ def test_every_option_has_its_row(role: str) -> None:
 
 
 def test_asyncio_table_lists_the_awaited_members() -> None:
-    text = (DOCS / "asyncio.md").read_text()
+    text = (DOCS / "api" / "aio.md").read_text()
     part = text[text.index("<!-- generated: aio -->") : text.index("<!-- end: aio -->")]
     forms: dict[str, str] = {}
     for row in part.splitlines()[5:-1]:  # skip the header and the rows for `with` and `for`

@@ -1,4 +1,4 @@
-"""The client compatibility table of docs/listener.md. `test_matrix.py` tests each cell.
+"""The client compatibility table of docs/internals/listener.md. `test_matrix.py` tests each cell.
 
 This module imports no client, so that the documentation can be generated without any installed.
 """

@@ -1,4 +1,4 @@
-"""Test every client with every feature of the table in docs/listener.md."""
+"""Test every client with every feature of the table in docs/internals/listener.md."""
 
 from __future__ import annotations
 
