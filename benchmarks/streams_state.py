@@ -5,7 +5,7 @@ and the keys. Half of the records have the same key, and batches are small. This
 or per batch that grows with a key's history or with the size of the store.
 
 After each run, the application is started twice more with one new record: from its checkpoint, and from its
-changelog alone. All times are CPU times, and exclude producing the input.
+changelog alone. Times are CPU times unless they are named as elapsed, and exclude producing the input.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ RATIO_MAX = 12
 ROUNDS = 4
 """Each time is the fastest of this many, because the highest of six noisy ratios mostly measures the noise."""
 JOIN_RECORDS = 1_000_000
+DISK_KEYS = 500_000
 
 Build = Callable[[Any, Any, Any, Any], Any]
 """A function that adds an operator, given the application, `streamlog.streams` and two topic names."""
@@ -183,6 +184,26 @@ def large_join(cell: Cell) -> Metrics:
     return metrics
 
 
+def disk_restart(cell: Cell) -> Metrics:
+    """Measure a run for one new record after a clean stop, with the disk store's files and without them."""
+    streams = importlib.import_module("streamlog.streams")
+    keys = [b"key-%d" % number for number in range(cell.scaled(DISK_KEYS))]
+    metrics = {}
+    for metric, folder, sent in (("run", "a", keys), ("restart", "a", keys[:1]), ("rebuild", "b", keys[:1])):
+        with common.open_cluster(cell, cell.directory / "cluster") as cluster:
+            if "left" not in cluster.topics:
+                cluster.create_topic("left", partitions=2)
+            with cluster.producer() as producer:
+                producer.send_columns("left", [b"{}"] * len(sent), sent)
+            app = streams.Streams(cluster, "app", store="disk", state_dir=cell.directory / folder)
+            _count(app, streams, "left", "right")
+            started = time.perf_counter()
+            metrics[f"{metric}_ms"] = _run_ms(app)
+            metrics[f"{metric}_elapsed_ms"] = (time.perf_counter() - started) * 1e3
+            assert len(app.store("n")) == len(keys)
+    return metrics
+
+
 _CONTESTANTS = [
     *(Contestant(name, partial(scaling, build=build)) for name, build in OPERATORS.items()),
     *(
@@ -207,5 +228,13 @@ BENCHES = [
         [Contestant("streamlog", large_join)],
         [Goal(metric, "streamlog", at_most=1, of_metric="run_ms") for metric in ("restart_ms", "rebuild_ms")],
         repeats_max=1,
+    ),
+    Bench(
+        "stream state, restart of a disk store",
+        "state",
+        [Contestant("streamlog", disk_restart)],
+        [Goal("restart_elapsed_ms", "streamlog", at_most=500)],
+        repeats_max=1,
+        note=f"The store counts {DISK_KEYS:,} keys.",
     ),
 ]

@@ -253,6 +253,15 @@ def temporary_store(name: str, runtime: Runtime) -> StateStore:
         remove_tree(location)
 
 
+def delete_store(location: str) -> None:
+    """Delete the data of the store in a directory. Raise ClusterLockedError if it is open."""
+    lock = DirectoryLock(location)
+    try:
+        remove_files(location, DATA_FILE, ENGINE_LOCK)
+    finally:
+        lock.release()
+
+
 def file_name(name: object) -> str:
     """Encode a store name as a unique, portable directory name. Raise ConfigError if the name is invalid."""
     if not isinstance(name, str) or not name:

@@ -46,8 +46,8 @@ def is_denied(error: SchemaRegistryError) -> bool:
 def is_fault_of_record(error: BaseException) -> bool:
     """Return whether an error policy may skip the record that was being processed when `error` was raised.
 
-    A failure of the registry or a missing extra would affect every record, so it must stop the processing.
+    A failure of the registry, a missing extra or unreadable state affects valid records, so it must stop the processing.
     """
     return not isinstance(error, SchemaRegistryError) and not (
-        isinstance(error, StreamlogError) and "extra" in error.facts
+        isinstance(error, StreamlogError) and ("extra" in error.facts or "is_state" in error.facts)
     )

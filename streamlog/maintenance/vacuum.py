@@ -35,7 +35,7 @@ from streamlog.storage.filesystem import STREAMS, store_names, sync_directory
 from streamlog.storage.format_file import read_format
 from streamlog.storage.journal_inspection import inspect
 from streamlog.streams.tasks.checkpoint import has_checkpoints
-from streamlog.streams.tasks.disk import is_disk_store
+from streamlog.streams.tasks.disk_files import is_disk_store
 
 
 class VacuumReport(msgspec.Struct, frozen=True):

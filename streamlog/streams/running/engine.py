@@ -50,7 +50,8 @@ from streamlog.streams.running.topics import (
 )
 from streamlog.streams.steps.joins.global_table import GlobalTables
 from streamlog.streams.tasks.checkpoint import Checkpoints, LoggedStore
-from streamlog.streams.tasks.disk import Disks
+from streamlog.streams.tasks.disk_files import Disks, delete_unused_files
+from streamlog.streams.tasks.disk_reuse import DiskCheckpoints
 from streamlog.streams.tasks.intake import TakenRecords
 from streamlog.streams.tasks.output_buffer import combined
 from streamlog.streams.tasks.progress import TimeProgress
@@ -153,12 +154,15 @@ class Engine:
         self.restoring: Task | None = None
         self.readable: list[Task] = []
         self._has_been_assigned = False
-        self._checkpoints = Checkpoints(program, cluster, is_off=until is not None)
         self._traffic = EngineMetrics(self)
         run.profile = self._traffic.profile
         if run.disks is not None:
-            run.disks.keep([])
+            run.disks.close()
         run.disks = Disks(cluster, program.name, options.state_dir) if options.on_disk else None
+        if run.disks is None or until is not None:
+            self._checkpoints = Checkpoints(program, cluster, is_off=until is not None)
+        else:
+            self._checkpoints = DiskCheckpoints(program, cluster, run.disks)
         logs = {program.log_topic(spec) for spec, _ in program.topology.stores.values()}
         run.log_ids = {topic: cluster.topic(topic).topic_id for topic in logs}
         self._runner = AsyncRunner(program.name)
@@ -234,9 +238,12 @@ class Engine:
         """Leave the group. Checkpoint the stores first, unless a batch is incomplete."""
         try:
             if self._recovery is Recovery.NONE:
-                for fold in self._folds():
-                    self._checkpoints.save(fold)
+                self._checkpoints.finish(self._folds())
+                if self.owns_all_partitions:  # the files of other workers are out of date
+                    delete_unused_files(self.program, self.cluster)
         finally:
+            if self.program.run.disks is not None:
+                self.program.run.disks.stop(self.program)
             self.faults.finish_run()
             self.retries.close()
             self._runner.close()

@@ -21,7 +21,7 @@ from streamlog.columns import FIELDS
 from streamlog.errors import StreamlogTimeoutError, TopicAuthorizationError, UnknownTopicOrPartitionError
 from streamlog.record import TopicPartition
 from streamlog.streams.tasks.checkpoint import LoggedStore
-from streamlog.streams.tasks.disk import Disks
+from streamlog.streams.tasks.disk_files import REPLICAS, Disks
 from streamlog.streams.tasks.progress import decode_progress
 from streamlog.streams.tasks.restoration import take_rows
 from streamlog.streams.tasks.store_signatures import check_meaning
@@ -75,7 +75,9 @@ class Replicas:
         self._replicas: dict[int, Replica] = {}
         self._consumer: Consumer | None = None
         is_on_disk = program.options.on_disk and not is_global
-        self._disks = Disks(cluster, program.name, program.options.state_dir) if is_on_disk else None
+        self._disks = (
+            Disks(cluster, program.name + REPLICAS, program.options.state_dir) if is_on_disk else None
+        )
 
     def exists(self) -> bool:
         """Return whether any process has created this store's log or, for a table, committed an offset."""
@@ -104,7 +106,9 @@ class Replicas:
             local = {
                 number: fold
                 for number, fold in local.items()
-                if is_same_log and number in ends and self._is_unchanged(fold, ends[number])
+                if is_same_log
+                and number in ends
+                and fold.is_at_end(fold.next_offset, ends[number], self._program.options.exactly_once)
             }
         wanted = {number: end for number, end in ends.items() if number not in local}
         now_ms = self._runtime.clock.wall_ms()
@@ -150,15 +154,6 @@ class Replicas:
             return ends
         committed = self.cluster.consumer_group(self._program.name).offsets()
         return {number: committed.get(TopicPartition(self.topic, number), 0) for number in ends}
-
-    def _is_unchanged(self, fold: LoggedStore, end: int) -> bool:
-        """Return whether the log has no committed record that a task's store lacks.
-
-        The task's own commit marker may follow its last record. A transaction of another process takes at
-        least two offsets: one for a record and one for its marker.
-        """
-        markers = 1 if self._program.options.exactly_once and self._spec.source_topic is None else 0
-        return 0 <= end - fold.next_offset <= markers
 
     def _catch_up(self, ends: Mapping[TopicPartition, int], now_ms: int) -> None:
         """Create the missing replicas, and read the committed records before the given offsets."""

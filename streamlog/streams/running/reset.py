@@ -68,6 +68,7 @@ from streamlog.streams.running.planning import deployment_of
 from streamlog.streams.running.run_state import RunState
 from streamlog.streams.running.topics import all_partitions, make_computed_outputs
 from streamlog.streams.tasks.checkpoint import Checkpoints
+from streamlog.streams.tasks.disk_files import delete_unused_files
 from streamlog.streams.tasks.store_signatures import UNFINISHED, meanings_of, recorded
 
 if TYPE_CHECKING:
@@ -205,6 +206,7 @@ def rebuild(
         progress = [(*tp, commit.offset, commit.metadata) for tp, commit in offsets.items()]
         swap = Swap(sources, _with_rebuilt(manifest, deployment, names), skipped, progress)
         swap_changelogs(cluster, program.name, swap)
+        delete_unused_files(program, cluster)
     _delete(again, cluster, part.stores)
 
 
@@ -404,7 +406,7 @@ def _pending_repartitioned(
 
 
 def _delete(program: Program, cluster: Cluster, stores: Iterable[str], moves: Iterable[str] = ()) -> None:
-    """Delete an application's offsets, and then its internal topics, except those of another application."""
+    """Delete an application's offsets, then the internal topics that only it uses, and its disk stores."""
     group = cluster.consumer_group(program.name)
     topics = {
         *moves,
@@ -419,3 +421,4 @@ def _delete(program: Program, cluster: Cluster, stores: Iterable[str], moves: It
     for topic in [*sorted(own), stores_topic(program.name)]:
         if topic in there:
             cluster.delete_topic(topic)
+    delete_unused_files(program, cluster)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from streamlog.streams.program import Program
     from streamlog.streams.running.engine import Engine
     from streamlog.streams.running.profiler import Profile
-    from streamlog.streams.tasks.disk import Disks
+    from streamlog.streams.tasks.disk_files import Disks
 
 _running: Final[WeakKeyDictionary[object, dict[str, Program]]] = WeakKeyDictionary()
 """The applications that are running in this process, by cluster and name."""
@@ -84,7 +84,7 @@ def create_engine(program: Program, cluster: Cluster) -> Engine:
     if try_claim(program, cluster) is not program:
         raise name_in_use(program)
     run = program.run
-    run.last_engine = None  # a new engine deletes the files of the previous one's stores
+    run.last_engine = None  # a new engine takes over the file of the previous one's stores
     try:
         engine = run.engine = Engine(program, cluster)
     except BaseException:

@@ -39,7 +39,7 @@ from streamlog.streams.tasks.large_values import LargeValues
 from streamlog.streams.tasks.store import ChangelogRecords
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.state_store import StateStore
@@ -128,6 +128,21 @@ class LoggedStore:
         if keys:
             self.store.restore(keys, values, timestamps)
 
+    def is_at_end(self, offset: int, end_offset: int, exactly_once: bool) -> bool:
+        """Return whether the log has no committed record from `offset`, a value of `next_offset`, to its end.
+
+        The task's own commit marker may follow its last record. A transaction of another process takes at
+        least two offsets: one for a record and one for its marker.
+        """
+        markers = 1 if exactly_once and self.spec.source_topic is None else 0
+        return 0 <= end_offset - offset <= markers
+
+    def resume(self, head: CheckpointHeader) -> None:
+        """Continue from a checkpoint whose entries the store has."""
+        self.store.pass_time(head.now_ms)
+        self.ages, self.time_ms, self.made_ms = head.ages, head.now_ms, head.made_ms
+        self.large_values.live = head.fragments
+
     def wrote(self, futures: Any) -> None:
         """Account for records that were sent to the changelog in the current transaction."""
         self._last = futures[-1]
@@ -158,6 +173,11 @@ class LoggedStore:
             self.next_offset = offsets[self.place]
 
 
+def is_long(records: int) -> bool:
+    """Return whether reading this many records of a log is worth avoiding."""
+    return records >= LEAST_RECORDS
+
+
 def _message_bytes_max(cluster: Cluster, topic: str) -> int:
     return size_limit(cluster, topic) or 1 << 20
 
@@ -173,19 +193,13 @@ class Checkpoints:
 
     def load(self, fold: LoggedStore, first_offset: int, end_offset: int) -> int:
         """Fill a store from its checkpoint, if there is one, and return the offset to read its log from."""
-        opened = self._open() if end_offset - first_offset >= LEAST_RECORDS else None
+        opened = self._open() if is_long(end_offset - first_offset) else None
         if opened is None:
             return first_offset
         prefix = _prefix(fold)
         found = opened.get(prefix + _number(0))
         head = None if found is None else _head(found)
-        if (
-            head is None
-            or head.topic_id != self._topic_id(fold)
-            or head.format != fold.spec.format.name
-            or head.next_offset > end_offset
-            or self._clock.wall_ms() - head.made_ms > self._tombstone_retention_ms(fold) // 2
-        ):
+        if head is None or not self._is_of_log(head, fold, end_offset) or not self._is_recent(head, fold):
             return first_offset
         for _, block in opened.items(prefix + _number(1), prefix + _number(head.blocks + 1)):
             keys, values, timestamps, start_ms = _block(block)
@@ -194,14 +208,27 @@ class Checkpoints:
             else:
                 times = [timestamps] * len(keys) if isinstance(timestamps, int) else timestamps
                 fold.store.restore(keys, values, times)
-        fold.store.pass_time(head.now_ms)
-        fold.ages, fold.time_ms, fold.made_ms = head.ages, head.now_ms, head.made_ms
-        fold.large_values.live = head.fragments
+        fold.resume(head)
         return max(first_offset, head.next_offset)
+
+    def _is_of_log(self, head: CheckpointHeader, fold: LoggedStore, end_offset: int) -> bool:
+        return (
+            head.topic_id == self._topic_id(fold)
+            and head.format == fold.spec.format.name
+            and head.next_offset <= end_offset
+        )
+
+    def _is_recent(self, head: CheckpointHeader, fold: LoggedStore) -> bool:
+        return self._clock.wall_ms() - head.made_ms <= self._tombstone_retention_ms(fold) // 2
+
+    def finish(self, folds: Sequence[LoggedStore]) -> None:
+        """Save the stores at a clean stop."""
+        for fold in folds:
+            self.save(fold)
 
     def keep_up(self, fold: LoggedStore) -> None:
         """Write a checkpoint if the log has grown by the size of the store, or if the last one is old."""
-        has_grown = fold.grown >= LEAST_RECORDS and fold.grown >= len(fold.store)
+        has_grown = is_long(fold.grown) and fold.grown >= len(fold.store)
         if has_grown or self._is_old(fold):
             self.save(fold)
 
@@ -209,7 +236,7 @@ class Checkpoints:
         """Write a checkpoint, unless the last one is almost up to date or it would only copy the log."""
         if not getattr(fold.store, "needs_checkpoints", True):
             return
-        opened = self._open() if fold.grown >= LEAST_RECORDS or self._is_old(fold) else None
+        opened = self._open() if is_long(fold.grown) or self._is_old(fold) else None
         if opened is None:
             return
         fold.grown, fold.made_ms = 0, self._clock.wall_ms()
@@ -237,17 +264,19 @@ class Checkpoints:
         number = 0
         for number, change in enumerate(fold.store.records(BLOCK_RECORDS), 1):
             yield prefix + _number(number), _encode(change)
-        head = CheckpointHeader(
+        yield prefix + _number(0), _encode(self._header(fold, number))
+
+    def _header(self, fold: LoggedStore, blocks: int) -> CheckpointHeader:
+        return CheckpointHeader(
             self._topic_id(fold),
             fold.spec.format.name,
             fold.next_offset,
             fold.store.newest_ms,
             fold.ages,
-            number,
-            fold.made_ms,
+            blocks,
+            self._clock.wall_ms(),
             fold.large_values.live,
         )
-        yield prefix + _number(0), _encode(head)
 
     def _is_old(self, fold: LoggedStore) -> bool:
         return 0 < fold.made_ms < self._clock.wall_ms() - RENEWED_MS

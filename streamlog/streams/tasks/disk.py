@@ -6,9 +6,8 @@
 A section is one window, or the whole store if it has no windows. Keys are numbered as they are inserted, so they
 are iterated in the same order as those of a dict, and results do not depend on where state is kept.
 
-All stores of an application share one file, because each file takes descriptors and address space. Each store
-has its own region in it. The changelog remains the source of truth. A region is rebuilt for each task that is
-restored, so nothing here has to survive a crash.
+Each store has its own region in a file (see `disk_files.py`). The changelog remains the source of truth. A region
+is reused only after a clean stop (see `disk_reuse.py`), so nothing here has to survive a crash.
 
 Invariant: only the thread that writes to a store changes its cache. Otherwise a reader could cache a value that
 was replaced while it was reading.
@@ -16,15 +15,15 @@ was replaced while it was reading.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, Final
 
-from streamlog.errors import ClosedError, ClusterLockedError
+from streamlog.errors import ClosedError, DeserializationError
+from streamlog.errors.schemas import is_fault_of_record
 from streamlog.streams.rows.typedefs import Value
 
 if TYPE_CHECKING:
-    from streamlog.client.cluster.cluster import Cluster
     from streamlog.client.state_store import StateStore
     from streamlog.streams.rows.formats import Format
 
@@ -38,9 +37,19 @@ _ABSENT: Final = (None, None)
 class DiskRegion:
     """The part of a state store whose keys have one prefix. The methods are those of `StateStore`."""
 
-    def __init__(self, store: StateStore, number: int = 0) -> None:
+    def __init__(self, store: StateStore, number: int = 0, numbers: Iterator[int] | None = None) -> None:
         self._store, self._prefix = store, number.to_bytes(8, "big")
+        self.numbers = numbers or count()
+        """The unused numbers for sections and keys."""
         self._is_released = False
+
+    @property
+    def number(self) -> int:
+        return int.from_bytes(self._prefix, "big")
+
+    def swap(self, other: DiskRegion) -> None:
+        """Exchange all entries with another region of the same file."""
+        self._prefix, other._prefix = other._prefix, self._prefix
 
     def get(self, key: bytes) -> bytes | None:
         value = self._store.get(self._prefix + key)
@@ -74,7 +83,6 @@ class DiskFile:
 
     def __init__(self, disk: DiskRegion, format: Format) -> None:
         self.disk, self.format = disk, format
-        self.numbers = count()
         self.cache: dict[bytes, tuple[bytes | None, Value]] = {}
         """The number and value for each index key. Both are None for a key that is known to be absent."""
 
@@ -91,8 +99,16 @@ class DiskEntries(Mapping[bytes, Any]):
 
     def __init__(self, file: DiskFile) -> None:
         self._file = file
-        self._section = next(file.numbers).to_bytes(8, "big")
+        self._section = next(file.disk.numbers).to_bytes(8, "big")
         self._count = 0
+
+    def layout(self) -> tuple[bytes, int]:
+        """Return the section and the number of its entries."""
+        return self._section, self._count
+
+    def adopt(self, section: bytes, count: int) -> None:
+        """Continue with the entries that `layout` has described."""
+        self._section, self._count = section, count
 
     def __len__(self) -> int:
         return self._count
@@ -139,7 +155,7 @@ class DiskEntries(Mapping[bytes, Any]):
                     added -= 1
                 continue
             if number is None:
-                number = next(file.numbers).to_bytes(8, "big")
+                number = next(file.disk.numbers).to_bytes(8, "big")
                 puts.append((index_key, number))
                 added += 1
             puts.append((prefix + number, len(key).to_bytes(4, "big") + key + (encoded[key] or b"")))
@@ -156,7 +172,7 @@ class DiskEntries(Mapping[bytes, Any]):
         """Yield keys and values, at most `count` at a time."""
         pairs = self._stored()
         while some := list(islice(pairs, count)):
-            yield [key for key, _ in some], self._file.format.decode([value for _, value in some])
+            yield [key for key, _ in some], _decoded(self._file.format.decode, [value for _, value in some])
 
     def clear(self) -> None:
         """Delete the section. Its cached values are never read again, because its number is not reused."""
@@ -173,7 +189,7 @@ class DiskEntries(Mapping[bytes, Any]):
     def _read(self, index_key: bytes) -> tuple[bytes | None, Any]:
         number = self._file.disk.get(index_key)
         data = None if number is None else self._file.disk.get(self._section + b"v" + number)
-        return _ABSENT if data is None else (number, self._file.format.decode_one(_split(data)[1]))
+        return _ABSENT if data is None else (number, _decoded(self._file.format.decode_one, _split(data)[1]))
 
     def _stored(self) -> Iterator[tuple[bytes, bytes]]:
         return map(_split, self._file.disk.values(self._section + b"v", self._section + b"w"))
@@ -184,52 +200,11 @@ def _split(data: bytes) -> tuple[bytes, bytes]:
     return data[4:end], data[end:]
 
 
-class Disks:
-    """The regions that hold the entries of an application's tasks. Their file is open while any exists."""
-
-    def __init__(self, cluster: Cluster, application: str, directory: str | None) -> None:
-        self._cluster, self._application, self._directory = cluster, application, directory
-        self._store: StateStore | None = None
-        self._regions: set[DiskRegion] = set()
-        self._numbers = count()
-
-    def open(self) -> DiskRegion:
-        """Create an empty region.
-
-        Raises:
-            ConfigError: The cluster has no local directory, and no `state_dir` was given.
-        """
-        self._store = self._store or self._free_store()
-        region = DiskRegion(self._store, next(self._numbers))
-        self._regions.add(region)
-        return region
-
-    def _free_store(self) -> StateStore:
-        for number in count():
-            try:
-                store = self._cluster.state_store(f"{self._application}~{number}", self._directory)
-            except ClusterLockedError:
-                continue  # another process or reader uses it
-            store.clear()
-            return store
-        raise AssertionError("unreachable")
-
-    def keep(self, regions: Iterable[DiskRegion | None]) -> None:
-        """Release all regions except these."""
-        for region in self._regions.difference(regions):
-            self._regions.remove(region)
-            region.release()
-        if not self._regions and self._store is not None:
-            store, self._store = self._store, None
-            store.close()
-
-
-def is_disk_store(name: str, store: StateStore) -> bool:
-    """Return whether a state store has both the name and the keys of an application's disk store."""
-    key, _ = next(store.items(), (b"", b""))
-    return (
-        name.rpartition("~")[2].isdecimal()
-        and "~" in name
-        and key[:2] == bytes(2)
-        and key[8:9] in (b"\0", b"0", b"h", b"k", b"v")  # the letters are from releases without regions
-    )
+def _decoded(decode: Callable[[Any], Any], stored: object) -> Any:
+    """Decode stored values. If a class has been edited, the error policy must not blame the current record."""
+    try:
+        return decode(stored)
+    except Exception as error:
+        if not is_fault_of_record(error):
+            raise
+        raise DeserializationError(f"cannot decode stored state: {error}", is_state=True) from error

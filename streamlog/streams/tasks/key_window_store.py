@@ -30,7 +30,7 @@ from streamlog.runtime import new_reentrant_lock
 from streamlog.streams.rows.formats import Bytes, Format
 from streamlog.streams.rows.typedefs import Value
 from streamlog.streams.tasks.expiry import ExpiryIndex
-from streamlog.streams.tasks.store import ChangelogRecords, Store
+from streamlog.streams.tasks.store import ChangelogRecords, Store, StoreLayout
 from streamlog.streams.tasks.stream_time import UNLIMITED, StreamTime
 
 if TYPE_CHECKING:
@@ -192,6 +192,18 @@ class KeyWindowStore(StreamTime):
         if self._legacy:  # the changelog still has these records, so they must still be rewritten
             yield ChangelogRecords(list(self._legacy), [b"[]"] * len(self._legacy), max(self.now_ms, 0))
         yield from self._states.records(count)
+
+    def layout(self) -> StoreLayout | None:
+        """Describe a disk store for `adopt`. Return None if legacy records must still be rewritten."""
+        return None if self._legacy else self._states.layout()
+
+    def adopt(self, region: DiskRegion, layout: StoreLayout) -> bool:
+        """Take the entries of a region like `Store.adopt`, and index their keys."""
+        self.restore_count += 1
+        is_adopted = self._states.adopt(region, layout)
+        for match in filter(None, map(_ENTRY_KEY.fullmatch, self._states.entries.committed)):
+            self._add_slot(match[1], (int(match[3]), int(match[2]), match[0]))
+        return is_adopted
 
     def restore(self, keys: Sequence[bytes | None], values: Bytes, timestamps: Sequence[int]) -> None:
         """Apply records from the changelog or a checkpoint, in their order."""

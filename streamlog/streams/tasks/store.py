@@ -23,6 +23,8 @@ from itertools import chain, compress, islice
 from operator import not_
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+import msgspec
+
 from streamlog.client.serde import INT64
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.formats import Bytes, Format, format_of
@@ -49,6 +51,15 @@ class ChangelogRecords(NamedTuple):
     timestamps: int | list[int]
     start_ms: int | None = None
     """In a checkpoint, the window that all keys belong to. The keys then have no window suffix."""
+
+
+class StoreLayout(msgspec.Struct):
+    """The sections of a disk store, each as the result of `DiskEntries.layout`."""
+
+    entries: list[tuple[int | None, tuple[bytes, int], int]]
+    """The start of each window or None, its section and its highest timestamp."""
+    timestamps: tuple[bytes, int] | None
+    members: StoreLayout | None
 
 
 def times_of(changes: Iterable[ChangelogRecords]) -> list[int]:
@@ -205,7 +216,6 @@ class Store(StreamTime):
         format: Format,
         keep_ms: int | None = None,
         disk: DiskRegion | None = None,
-        numbers: Iterator[int] | None = None,
     ) -> None:
         """Create an empty store.
 
@@ -214,15 +224,12 @@ class Store(StreamTime):
             format: The format of the values in its changelog or source topic.
             keep_ms: For a windowed store, how long a window is retained after its start.
             disk: Where to keep the values. By default they are in memory.
-            numbers: The source of section numbers, if another store uses the same disk.
         """
         super().__init__()
         self.name = name
         self.format = format
         self.disk = disk
         self._file = None if disk is None else DiskFile(disk, format.exact)
-        if self._file is not None and numbers is not None:
-            self._file.numbers = numbers  # type: ignore[assignment]
         self._keep_ms = keep_ms
         self.windows: dict[int, Entries] = {}
         self._starts: list[int] = []  # the sorted keys of `windows`
@@ -239,10 +246,7 @@ class Store(StreamTime):
     def members(self) -> Store:
         """A second store that shares this one's changelog, windows and stream time."""
         if self._members is None:
-            numbers = None if self._file is None else self._file.numbers
-            members = Store(
-                self.name, format_of("json", "value", "").exact, self._keep_ms, self.disk, numbers
-            )
+            members = Store(self.name, format_of("json", "value", "").exact, self._keep_ms, self.disk)
             members.limit_ms = -1  # its own records must not advance its time
             self._members = members
         return self._members
@@ -257,9 +261,7 @@ class Store(StreamTime):
         if self._file is None:
             self._timestamps = Entries()
         else:
-            file = DiskFile(self._file.disk, Format("int64", INT64))
-            file.numbers = self._file.numbers  # so that the sections of the two files are distinct
-            self._timestamps = _EntriesOnDisk(file)
+            self._timestamps = _EntriesOnDisk(DiskFile(self._file.disk, Format("int64", INT64)))
 
     def timestamp_of(self, key: bytes) -> int:
         """Return the timestamp of a key's committed value, or -1 if it has none."""
@@ -442,6 +444,35 @@ class Store(StreamTime):
                 yield ChangelogRecords(keys, self.format.exact.encode(values), times, start_ms)
         if self._members is not None:
             yield from self._members.records(count)
+
+    def layout(self) -> StoreLayout:
+        """Describe the committed entries of a disk store, for `adopt`."""
+        windows = [(None, self.entries), *self.windows.items()]
+        return StoreLayout(
+            [(start_ms, entries.committed.layout(), entries.newest_ms) for start_ms, entries in windows],
+            None if self._timestamps is None else self._timestamps.committed.layout(),
+            None if self._members is None else self._members.layout(),
+        )
+
+    def adopt(self, region: DiskRegion, layout: StoreLayout) -> bool:
+        """Give an empty disk store the entries of a region. Return False if they are not of the same kind."""
+        if self.disk is None or (self._timestamps is None) != (layout.timestamps is None):
+            return False
+        self.disk.swap(region)
+        self._adopt_sections(layout)
+        return True
+
+    def _adopt_sections(self, layout: StoreLayout) -> None:
+        for start_ms, section, newest_ms in layout.entries:
+            entries = self.at(start_ms)
+            entries.committed.adopt(*section)
+            entries.newest_ms = newest_ms
+        self._commit_windows()
+        self._window_entries = sum(map(len, self.windows.values()))
+        if self._timestamps is not None and layout.timestamps is not None:
+            self._timestamps.committed.adopt(*layout.timestamps)
+        if layout.members is not None:
+            self.members._adopt_sections(layout.members)
 
 
 def stored_keys(store: Any) -> list[bytes | None]:

@@ -13,6 +13,7 @@ from streamlog.streams import Streams, col, session, tumbling
 from streamlog.streams.rows.formats import format_of
 from streamlog.streams.tasks import disk
 from streamlog.streams.tasks.disk import DiskRegion
+from streamlog.streams.tasks.disk_files import Disks
 from streamlog.streams.tasks.store import Store
 from streamlog.testing import TopologyDriver
 from tests.streams.driving import drive, last_values
@@ -137,7 +138,7 @@ def test_all_stores_and_partitions_share_one_file(tmp_path):
 
 def test_a_released_region_leaves_the_others_and_cannot_be_read(tmp_path):
     with streamlog.open(tmp_path, sync="off") as cluster:
-        disks = disk.Disks(cluster, "app", None)
+        disks = Disks(cluster, "app", None)
         kept, released = disks.open(), disks.open()
         kept.write([(b"a", b"kept")], [])
         released.write([(b"a", b"released")], [])
