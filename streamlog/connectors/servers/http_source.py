@@ -35,9 +35,9 @@ from streamlog.config.durations import duration_ms
 from streamlog.connectors.running.source_connector import Batch
 from streamlog.connectors.servers.http_client import AwayError, HttpClient, Response
 from streamlog.connectors.servers.http_headers import date_ms, media_type, next_link, parameter
-from streamlog.connectors.servers.json_paths import elements_of, json_at, scalar, summary
 from streamlog.connectors.servers.seen_items import SeenItems, digest
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.files.json_paths import elements_of, json_at, scalar, summary
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 

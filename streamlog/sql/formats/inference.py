@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
+from streamlog.files import log_lines
 from streamlog.files.column_types import types_of
+from streamlog.files.log_lines import line_of
 from streamlog.files.number_cells import parse_number
-from streamlog.sql.formats import log_lines
 from streamlog.sql.formats.column_decoders import json_values
-from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder, line_of
+from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder
 from streamlog.sql.functions.types import BIGINT, STRING, TEMPORAL, TYPES_BY_KIND, UNKNOWN, SqlType
 from streamlog.sql.semantics import Semantics
 from streamlog.values.inference import KINDS, MIXED, common_kind

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Container, Sequence
 from datetime import date
 from decimal import Decimal
@@ -12,8 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog._native import speedups
+from streamlog.files import log_lines
 from streamlog.files.column_types import ColumnTypes, types_of
-from streamlog.sql.formats import log_lines
+from streamlog.files.log_lines import line_of
 from streamlog.sql.formats.column_decoders import (
     INVALID,
     Report,
@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from streamlog.columns import Columns
     from streamlog.record import Headers
 
-_COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
-"""ANSI color escape sequences."""
 _AMBIGUOUS_DATE: Final = (
     "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
     "with --pattern and --date-order)"
@@ -111,12 +109,6 @@ def _lines(values: list[bytes | None]) -> Sequence[str | None]:
     except (TypeError, UnicodeDecodeError):  # A value is null or is not UTF-8.
         pass
     return [None if value is None else line_of(value) for value in values]
-
-
-def line_of(value: bytes) -> str:
-    """Decode one value as a line of text."""
-    text = value.decode("utf-8", "backslashreplace").rstrip("\r\n")
-    return _COLORS.sub("", text) if "\x1b" in text else text
 
 
 class JsonValues(ValueDecoder):

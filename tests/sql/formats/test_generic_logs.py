@@ -8,7 +8,7 @@ from datetime import datetime
 import pytest
 
 import streamlog
-from streamlog.sql.formats import log_lines
+from streamlog.files import log_lines
 from streamlog.sql.functions.timestamps import to_ms
 
 SECOND = datetime(2026, 1, 5, 10, 0, 1)

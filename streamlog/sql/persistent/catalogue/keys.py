@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.files.log_lines import line_of
 from streamlog.sql.columns.plan import WINDOW_COLUMNS
 from streamlog.sql.formats.column_decoders import (
     NUMBERS,
@@ -35,7 +36,7 @@ from streamlog.sql.formats.column_decoders import (
     strings,
     unpacked,
 )
-from streamlog.sql.formats.value_formats import cells_of, line_of
+from streamlog.sql.formats.value_formats import cells_of
 from streamlog.sql.functions.operators import item
 from streamlog.sql.functions.types import BIGINT, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES

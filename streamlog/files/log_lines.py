@@ -23,8 +23,8 @@ from collections.abc import Callable, Mapping, Sequence
 from datetime import date, datetime, timedelta
 from typing import Final
 
+from streamlog.files.generic_logs import LEVEL_WORDS, Fields, fields_of, level_at, level_field
 from streamlog.files.log_times import ORDERS, date_orders, needs_order, parse_timestamp
-from streamlog.sql.formats.generic_logs import LEVEL_WORDS, Fields, fields_of, level_at, level_field
 
 _LEVEL: Final = r"(?P<level>TRACE|DEBUG|INFO|SUCCESS|NOTICE|WARN|WARNING|ERROR|FATAL|CRITICAL|SEVERE)"
 _TIME: Final = r"\d{2,4}[-/]\d{2}[-/]\d{2}[ T]\d{2}:\d{2}:\d{2}(?:[.,]\d+)?(?:Z| ?[+-]\d{2}:?\d{2})?"
@@ -73,8 +73,16 @@ _CONTINUATION: Final = re.compile(
     r"\s|\Z|Traceback |Caused by: |During handling |The above exception |[\w.$]*(?:Error|Exception)(?::|\Z)"
 )
 """Matches the lines of a stack trace."""
+_COLORS: Final = re.compile(r"\x1b\[[\d;]*m")
+"""ANSI color escape sequences."""
 _DAY_MS: Final = 86_400_000
 _DAYS_MAX: Final = (date(9000, 1, 1) - date(1970, 1, 1)).days
+
+
+def line_of(value: bytes) -> str:
+    """Decode one value as a line of text."""
+    text = value.decode("utf-8", "backslashreplace").rstrip("\r\n")
+    return _COLORS.sub("", text) if "\x1b" in text else text
 
 
 def format_of(lines: Sequence[str]) -> str | None:
