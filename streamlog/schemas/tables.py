@@ -65,6 +65,12 @@ class TopicSchema:
                 messages[codec.descriptor.full_name] += len(rows)
         self._messages: list[str | None] = [name for name, _ in messages.most_common()] or [None]
 
+    @property
+    def depends_on_records(self) -> bool:
+        """Whether further records could add fields, because they have another message or an unrelated schema."""
+        parsed = self._latest and self._registry.decoder.parsed(self._latest)
+        return parsed is None or getattr(parsed, "has_several_messages", False)
+
     def check_keys(self, topic: str, groups: Sequence[Group]) -> None:
         """Warn if keys have several schemas, and no subject that relates them."""
         for group in () if self._latest else groups:

@@ -34,16 +34,26 @@ class SchemaSample:
         self._has_values = False
         self.has_keys = False
         """Whether any key is registered data."""
+        self.may_lack_fields = False
+        """Whether the values are registered data, and further records could add columns. `values` sets this."""
 
     def add(self, part: Columns) -> Columns:
         """Inspect a batch of records, and return it without its values if all of them are registered data."""
         column, keys, values = self._registry.decoder.column, part.keys or (), part.values or ()
         self._has_values = self._has_values or any(values)
         groups = column(values, part.headers).groups if may_be_registered(values, part.headers) else []
-        self._groups += [group._replace(values=[]) for group in groups]
+        self._groups += [group._replace(rows=range(len(group.rows)), values=[]) for group in groups]
         if not self.has_keys and may_be_registered(keys, part.headers, is_key=True):
             self.has_keys = bool(column(keys, part.headers, is_key=True).groups)
         return replace(part, values=[]) if sum(len(group.rows) for group in groups) == len(part) else part
+
+    def new_writers(self, part: Columns) -> set[tuple[int, tuple[int, ...]]]:
+        """Return the schema id and message indexes of each kind of value that has not been added."""
+        found, known = (
+            {(group.writer.schema.id, group.writer.indexes) for group in groups}
+            for groups in (self._registry.decoder.writers(part.values or (), part.headers), self._groups)
+        )
+        return found - known
 
     def schema(self) -> TopicSchema:
         """Return the schema of the values."""
@@ -56,6 +66,7 @@ class SchemaSample:
         schema = self.schema()
         if schema.type is None:
             return None
+        self.may_lack_fields = schema.depends_on_records
         if self.value_version is None:
             self.value_version = latest_version(self._registry, f"{self._topic}-value")
         columns = columns_of(schema.shape)
