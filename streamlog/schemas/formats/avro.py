@@ -181,20 +181,11 @@ class AvroSchema(Parsed, Codec):
 
     # -- evolution ---------------------------------------------------------------------------------------
 
-    @cached_property
-    def for_apache(self) -> Any:
-        """The schema as an object of Apache's `avro` package."""
-        library = require("avro.schema", "checking the compatibility of Avro schemas", "schemas")
-        nested = Nesting(self.root, self.named, logical=False, defaults=True).schema
-        return library.make_avsc_object(
-            with_valid_symbols(nested, converts_values=False), validate_names=False
-        )
-
     def problems(self, writer: AvroSchema) -> list[str]:
-        reader = self.for_apache
-        from streamlog.schemas.formats.avro_evolution import problems
+        require("avro.compatibility", "checking the compatibility of Avro schemas", "schemas")
+        from streamlog.schemas.formats.avro_evolution import linked, problems
 
-        return problems(reader, writer.for_apache)
+        return problems(linked(self.root, self.named), linked(writer.root, writer.named))
 
     def warnings(self, old: AvroSchema) -> list[str]:
         from streamlog.schemas.formats.avro_logical_changes import logical_changes

@@ -18,13 +18,50 @@ from avro.compatibility import (
     schema_name_equals,
 )
 
+from streamlog.schemas.formats.avro_names import CHILD, Named
 from streamlog.schemas.formats.parsed import at
 
 _NAMED: Final = ("record", "enum", "fixed")
 
 
+def linked(root: Any, named: Named) -> Any:
+    """Convert a flat schema to objects with the attributes that Apache's checker reads.
+
+    Apache's own parser needs quadratic time in the number of fields.
+    """
+    types = {
+        name: SimpleNamespace(
+            type=definition["type"],
+            name=name.rpartition(".")[2],
+            fullname=name,
+            props=definition,
+            size=definition.get("size"),
+            symbols=dict.fromkeys(definition["symbols"] if definition["type"] == "enum" else ()),
+        )
+        for name, definition in named.items()
+    }
+
+    def link(node: Any) -> Any:
+        if isinstance(node, list):
+            return SimpleNamespace(type="union", schemas=list(map(link, node)))
+        if isinstance(node, str):
+            return types.get(node) or SimpleNamespace(type=node)
+        child = CHILD.get(node["type"])
+        return SimpleNamespace(type=node["type"], **({child: link(node[child])} if child else {}))
+
+    for record in (found for found in types.values() if found.type == "record"):
+        record.fields = [
+            SimpleNamespace(
+                name=field["name"], type=link(field["type"]), has_default="default" in field, props=field
+            )
+            for field in record.props["fields"]
+        ]
+        record.fields_dict = {field.name: field for field in record.fields}
+    return link(root)
+
+
 def problems(reader: Any, writer: Any) -> list[str]:
-    """Return the reasons why `reader` cannot read data written with `writer`, which are `avro` objects."""
+    """Return the reasons why `reader` cannot read data written with `writer`, which come from `linked`."""
     explainer = _Explainer()
     result = explainer.verdict(reader, writer)
     if result.compatibility is SchemaCompatibilityType.compatible:
@@ -35,13 +72,12 @@ def problems(reader: Any, writer: Any) -> list[str]:
 
 
 class _Checker(ReaderWriterCompatibilityChecker):
-    """Apache's checker with indexes. Without them, it compares each pair of branches and of fields."""
+    """Apache's checker in linear time: it indexes unions, and stops at a record's first incompatible field."""
 
     def __init__(self) -> None:
         initialize: Any = super().__init__
         initialize()
         self._branches: dict[int, dict[str, list[Any]]] = {}
-        self._records: dict[int, Any] = {}
 
     def calculate_compatibility(
         self, reader: Any, writer: Any, location: list[str]
@@ -53,7 +89,12 @@ class _Checker(ReaderWriterCompatibilityChecker):
     def check_reader_writer_record_fields(
         self, reader: Any, writer: Any, location: list[str]
     ) -> SchemaCompatibilityResult:
-        return super().check_reader_writer_record_fields(reader, self.indexed(writer), location)
+        for field in reader.fields:
+            part: Any = SimpleNamespace(fields=[field])
+            result = super().check_reader_writer_record_fields(part, writer, location)
+            if result.compatibility is not SchemaCompatibilityType.compatible:
+                return result
+        return SchemaCompatibilityResult(SchemaCompatibilityType.compatible)
 
     def branches_for(self, union: Any, writer: Any) -> list[Any]:
         """Return the branches of a union whose name or alias is that of a named type."""
@@ -64,12 +105,6 @@ class _Checker(ReaderWriterCompatibilityChecker):
                     index.setdefault(name, []).append(branch)
         index = self._branches[id(union)]
         return [*index.get(writer.name, ()), *index.get(writer.fullname, ())]
-
-    def indexed(self, record: Any) -> Any:
-        """Return a stand-in for a writer's record that does not rebuild `fields_dict` for each lookup."""
-        if id(record) not in self._records:
-            self._records[id(record)] = SimpleNamespace(type=record.type, fields_dict=record.fields_dict)
-        return self._records[id(record)]
 
 
 class _Explainer:
@@ -121,7 +156,7 @@ class _Explainer:
                     "default (MISSING_ENUM_SYMBOLS)"
                 )
         for field in reader.fields if reader.type == "record" else ():
-            written, inner = lookup_writer_field(self._checker.indexed(writer), field), f"{path}.{field.name}"
+            written, inner = lookup_writer_field(writer, field), f"{path}.{field.name}"
             if written is not None:
                 yield from self.causes(field.type, written.type, inner)
             elif not field.has_default:

@@ -45,8 +45,8 @@ def without_invalid_decimals(node: Any) -> Any:
     return _rewritten(node, change)
 
 
-def with_valid_symbols(node: Any, converts_values: bool = True) -> Any:
-    """Escape enum symbols such as `in-progress`. With `converts_values`, fastavro's values keep the originals."""
+def with_valid_symbols(node: Any) -> Any:
+    """Escape enum symbols such as `in-progress`. fastavro's values keep the originals."""
 
     def change(definition: dict[str, Any]) -> dict[str, Any]:
         if definition["type"] != "enum" or all(map(NAME.fullmatch, definition["symbols"])):
@@ -54,7 +54,7 @@ def with_valid_symbols(node: Any, converts_values: bool = True) -> Any:
         changed = {**definition, "symbols": list(map(_escaped, definition["symbols"]))}
         if changed.get("default") not in changed["symbols"]:  # a reader would return it in escaped form
             changed.pop("default", None)
-        return changed | ({"logicalType": _ESCAPED} if converts_values else {})
+        return changed | {"logicalType": _ESCAPED}
 
     return _rewritten(node, change)
 
