@@ -192,8 +192,8 @@ def _applied(convert: Convert | None, values: list[Any]) -> list[Any]:
 
 def _without_raw_times(value: Any, shape: TypeShape, path: str) -> Any:
     """Replace the times that could not be decoded with None. Arrow would take their integers for microseconds."""
-    if type(value) in (int, str) and shape.kind in ("date", "time", "timestamp", "local"):
-        problem = "outside Python's range" if type(value) is int else "that cannot be parsed"
+    if type(value) in (int, dict, str) and shape.kind in ("date", "time", "timestamp", "local"):
+        problem = "outside Python's range" if type(value) is not str else "that cannot be parsed"
         warnings.warn(f"{path} has a {shape.kind} {problem}, which becomes null", stacklevel=1)
         return None
     if isinstance(value, list) and shape.element is not None:

@@ -20,6 +20,7 @@ from streamlog.schemas.decoding import DecodedColumn, Decoder, Writer, may_be_re
 from streamlog.schemas.documents import context_of
 from streamlog.schemas.formats.parsed import Dependencies, Parsed
 from streamlog.schemas.formats.parsing import parse
+from streamlog.values.branches import with_tags
 from streamlog.values.shapes import Misfit, TypeShape, decode_exactly, to_json
 
 T = TypeVar("T")
@@ -112,7 +113,7 @@ class Registry(SchemaRegistry):
         for writer, _, (value,) in self.decoded([record], key).groups:
             codec: Any = writer.codec
             message = codec.descriptor.full_name if writer.indexes else None
-            return Decoded(value, json_of(writer, value, record, key), writer.schema, message)
+            return Decoded(value, _reversible_json(writer, value, record, key), writer.schema, message)
         return None
 
     def to_json(self, records: Sequence[Record]) -> list[Record]:
@@ -121,7 +122,7 @@ class Registry(SchemaRegistry):
             for writer, rows, values in self.decoded(records, is_key).groups:
                 for row, value in zip(rows, values, strict=True):
                     converted[row] = with_data(
-                        converted[row], json_of(writer, value, records[row], is_key), is_key
+                        converted[row], _reversible_json(writer, value, records[row], is_key), is_key
                     )
         return converted
 
@@ -196,6 +197,12 @@ def json_of(writer: Writer, value: Any, record: Record, is_key: bool) -> bytes:
         record.key if is_key else record.value, record.headers, frames.header_name(is_key)
     )
     return msgspec.json.format(data[len(frames.frame_of(data)) :], indent=-1)
+
+
+def _reversible_json(writer: Writer, value: Any, record: Record, is_key: bool) -> bytes:
+    """Like `json_of`, but name the records that `json_encoder` could write as another branch of their union."""
+    names = writer.codec.tagged_records
+    return json_of(writer, with_tags(value, names) if names else value, record, is_key)
 
 
 def with_data(record: Record, data: bytes, is_key: bool) -> Record:

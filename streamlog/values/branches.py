@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
+
+TAG: Final = "-type"
+"""The key for a record's name among its fields, as in fastavro. No Avro field can have this name."""
 
 
 class Branch(dict[str, Any]):
@@ -23,6 +26,14 @@ class Branch(dict[str, Any]):
 
     def __or__(self, other: Any) -> Branch:  # type: ignore[override]
         return Branch(self.name, {**self, **other})
+
+
+def with_tags(value: Any, names: frozenset[str]) -> Any:
+    """Add `TAG` to each `Branch` that has one of the names."""
+    if isinstance(value, dict):
+        tag = {TAG: value.name} if type(value) is Branch and value.name in names else {}
+        return tag | {key: with_tags(item, names) for key, item in value.items()}
+    return [with_tags(item, names) for item in value] if type(value) is list else value
 
 
 def with_branches(value: Any, names: frozenset[str]) -> Any:

@@ -338,3 +338,14 @@ def test_merge_reports_keys_that_are_never_equal(cluster, caplog):
     named(cluster, app, "c", "str").merge(named(cluster, app, "d", "json")).group_by_key().count()
     with pytest.raises(ConfigError, match="text in quotes"):
         app.run(stop_at_end=True)
+
+
+def test_aggregated_keys_keep_the_header_of_their_schema(cluster):
+    app = Streams(cluster, "site")
+    named(cluster, app, "clicks", IN_HEADER).group_by_key().count().to("out")
+    app.run(stop_at_end=True)
+    read, written = (
+        {(one.key, one.headers) for part in cluster.topic(name) for one in part.read()}
+        for name in ("clicks", "out")
+    )
+    assert written == read and len(read) == len(NAMES)

@@ -200,12 +200,12 @@ class _Columns:
             if isinstance(value.get(name), (Decimal, int)):
                 value[name] = format(Decimal(value[name]), "f")
         for name in self._times:
-            if type(value.get(name)) is int:
+            if type(value.get(name)) in (int, dict):
                 pitfalls.warn(
                     "time-out-of-range",
                     f"topic {record.topic!r}, field {name!r}",
                     f"field {name!r} of {record.topic}-{record.partition}@{record.offset} is {value[name]}, "
-                    "which is outside the years 1 to 9999. Such values are written as NULL",
+                    "which is outside the years 1 to 9999 or is invalid. Such values are written as NULL",
                 )
                 value[name] = None
         return _with_headers(with_data(record, to_json(value, self._shape), False), headers)

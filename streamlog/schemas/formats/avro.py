@@ -96,6 +96,7 @@ class AvroSchema(Parsed, Codec):
         self._nested, self._bounds = nesting.schema, Bounds(self.root, self.named)
         self._ambiguous = frozenset(nesting.ambiguous)
         self.has_ambiguous_unions = bool(self._ambiguous)
+        self.tagged_records = frozenset(nesting.interchangeable)
         self._is_record = isinstance(self._nested, dict) and self._nested["type"] == "record"
         self._for_reading = _parsed(self._nested)
         self._checkers = Checkers(self.named)

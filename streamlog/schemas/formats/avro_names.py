@@ -110,8 +110,11 @@ def branch_name(node: Any) -> str:
     return name
 
 
-def ambiguous_records(union: list[Any], named: Named) -> set[str]:
-    """Return the records of a union whose values could also be taken for another branch."""
+def ambiguous_records(union: list[Any], named: Named, must_fit: bool = False) -> set[str]:
+    """Return the records of a union whose values could also be taken for another branch.
+
+    With `must_fit`, another record counts only if its additional fields may be omitted.
+    """
     fields = {
         node: {field["name"] for field in named[node]["fields"]}
         for node in union
@@ -124,11 +127,20 @@ def ambiguous_records(union: list[Any], named: Named) -> set[str]:
         for field in own:
             having.setdefault(field, []).append(name)
 
+    required = {
+        name: {field["name"] for field in named[name]["fields"] if must_fit and not _is_optional(field)}
+        for name in fields
+    }
+
     def is_ambiguous(name: str) -> bool:
         candidates = min((having[field] for field in fields[name]), key=len, default=fields)
-        return any(other != name and fields[name] <= fields[other] for other in candidates)
+        return any(other != name and required[other] <= fields[name] <= fields[other] for other in candidates)
 
     return set(filter(is_ambiguous, fields))
+
+
+def _is_optional(field: dict[str, Any]) -> bool:
+    return "default" in field or (isinstance(field["type"], list) and "null" in field["type"])
 
 
 class Nesting:
@@ -137,6 +149,7 @@ class Nesting:
     Attributes:
         schema: The nested form.
         ambiguous: The `ambiguous_records` of all unions.
+        interchangeable: Those among them whose fields are enough to write another branch.
     """
 
     def __init__(
@@ -154,12 +167,14 @@ class Nesting:
         """
         self._named, self._logical, self._defaults, self._prefix = named, logical, defaults, prefix
         self.ambiguous: set[str] = set()
+        self.interchangeable: set[str] = set()
         self._defined: set[str] = set()
         self.schema = self._nested(node)
 
     def _nested(self, node: Any) -> Any:
         if isinstance(node, list):
             self.ambiguous |= ambiguous_records(node, self._named)
+            self.interchangeable |= ambiguous_records(node, self._named, must_fit=True)
             return [self._nested(branch) for branch in node]
         if isinstance(node, str) and (node in PRIMITIVES or node in self._defined):
             return node

@@ -20,7 +20,7 @@ from uuid import UUID
 from streamlog.errors.wording import did_you_mean
 from streamlog.schemas.formats.avro_names import Named, ambiguous_records, branch_name, definition_of
 from streamlog.schemas.instances import fields_of_instance
-from streamlog.values.branches import Branch
+from streamlog.values.branches import TAG, Branch
 from streamlog.values.numbers import NON_FINITE
 from streamlog.values.shapes import Convert, Misfit, TypeShape, from_json, unexpected
 from streamlog.values.times import EPOCH
@@ -288,7 +288,10 @@ class Checkers:
         """Add the defaults of the missing fields. Raise Misfit for unknown and required ones."""
         fields = {field["name"]: field for field in definition["fields"]}
         for name in value:
-            if name not in fields:
+            if name == TAG:
+                if str(value[TAG]).rpartition(".")[2] != definition["name"].rpartition(".")[2]:
+                    raise unexpected(definition["name"], value[TAG]).within(TAG)
+            elif name not in fields:
                 hint = did_you_mean(str(name), list(fields))
                 raise Misfit(f"{definition['name']} has no such field{hint}", str(name))
         completed = dict(value)
@@ -355,6 +358,8 @@ class Checkers:
                 return others[0][0], others[0][1](value)
             if type(value) is Branch:
                 own = value.name if value.name in branches else by_class.get(value.name.rpartition(".")[2])
+            elif type(value) is dict and TAG in value and str(value[TAG]) in fields:
+                own = value[TAG]
             else:
                 own = by_class.get(type(value).__name__)
             if own is not None:
@@ -386,7 +391,8 @@ def _warn_if_ambiguous(
         fields.pop(chosen, None)
         warnings.warn(
             f"a dict fits both {chosen} and {other} in an Avro union, and is written as {chosen}; to choose, "
-            f"pass a tuple such as ({other!r}, fields)",
+            f"pass a tuple such as ({other!r}, fields), "
+            f'or add "{TAG}": "{other}" to the fields',
             stacklevel=1,
         )
         return

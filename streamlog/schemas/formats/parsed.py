@@ -22,8 +22,10 @@ class Codec:
 
     has_ambiguous_unions = False
     """Whether a union has a record whose fields fit another branch too. Its values are decoded as `Branch`."""
+    tagged_records: frozenset[str] = frozenset()
+    """The records of unions whose JSON needs their name, because it could be written as another branch."""
     has_read_raw_values = False
-    """Whether a time that Python cannot represent has been decoded, as the integer that was stored."""
+    """Whether a time that Python cannot represent has been decoded, as its stored integer or fields."""
 
     has_text_decimals = False
     """Whether `decode` returns some decimals as strings. This is known once `shape` has been read."""

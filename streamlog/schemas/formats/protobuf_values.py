@@ -4,6 +4,7 @@ unset number, string, ...    its zero value; None if the field tracks presence, 
 unset message                None
 enum                         the name, or the number as a string if the schema lacks it
 well-known types             Timestamp, Date, TimeOfDay, Decimal, Struct and the wrappers become Python values
+time that Python lacks       its fields, as for a Date without a year, 24:00 or a leap second
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ from streamlog.values.times import EPOCH
 
 _DEPTH_MAX: Final = 100
 """The levels of messages that the `protobuf` library parses. An entry of a map is a message too."""
+_TIMES: Final = ("date", "time", "timestamp")
 _KINDS: Final = {
     FieldDescriptor.CPPTYPE_BOOL: "boolean",
     FieldDescriptor.CPPTYPE_INT32: "int",
@@ -183,12 +185,20 @@ class MessageCodec(Codec):
     def _reader(self, descriptor: Any) -> Convert:
         name = descriptor.full_name
         if name in _WELL_KNOWN:
-            return _WELL_KNOWN[name].read
+            known = _WELL_KNOWN[name]
+            return partial(self._read_time, known.read) if known.kind in _TIMES else known.read
         if name not in self._readers:
             fields: list[tuple[str, Convert]] = []
             self._readers[name] = lambda message: {key: read(message) for key, read in fields}
             fields += [(field.name, self._field_reader(field)) for field in descriptor.fields]
         return self._readers[name]
+
+    def _read_time(self, read: Convert, message: Any) -> Any:
+        try:
+            return read(message)
+        except (ValueError, OverflowError):
+            self.has_read_raw_values = True
+            return {field.name: getattr(message, field.name) for field in message.DESCRIPTOR.fields}
 
     def _element_reader(self, field: Any) -> Convert | None:
         if field.enum_type is None:
@@ -289,7 +299,8 @@ def _fill(message: Any, value: Any) -> None:
     """Set an empty message to a plain value. Raise Misfit if it does not match."""
     descriptor = message.DESCRIPTOR
     message.SetInParent()
-    if (known := _WELL_KNOWN.get(descriptor.full_name)) is not None:
+    known = _WELL_KNOWN.get(descriptor.full_name)
+    if known is not None and not (known.kind in _TIMES and type(value) is dict):
         if not isinstance(value, known.python):
             raise unexpected(f"a {known.kind}", value)
         known.write(message, value)

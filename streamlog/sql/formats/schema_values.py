@@ -106,7 +106,9 @@ def as_version(values: list[Any], source: TypeShape, target: TypeShape) -> list[
 
 
 def without_raw_times(value: SqlValue, shape: TypeShape) -> SqlValue:
-    """Replace the times that are outside Python's range, and so remained integers, with NULL."""
+    """Replace the times that are outside Python's range, and so remained integers or fields, with NULL."""
+    if shape.kind in _TIMES and type(value) in (int, dict):
+        return None
     if isinstance(value, list):
         return [without_raw_times(element, shape.element or shapes.ANY) for element in value]
     if isinstance(value, dict):
@@ -115,7 +117,7 @@ def without_raw_times(value: SqlValue, shape: TypeShape) -> SqlValue:
             name: without_raw_times(part, shape.element or fields.get(name, shapes.ANY))
             for name, part in value.items()
         }
-    return None if type(value) is int and shape.kind in _TIMES else value
+    return value
 
 
 class SchemaValues(ValueDecoder):
