@@ -168,7 +168,7 @@ def line_chart(
     heading: Format = time_of_day,
     ticks: Sequence[tuple[float, str]] | None = None,
 ) -> Chart:
-    """Lay out series that have the same positions. Unless `ticks` is given, the positions are times.
+    """Lay out series. Unless `ticks` is given, their positions are times.
 
     `axis` formats the values on the axis, `exact` those in tooltips, and `heading` a tooltip's position.
     """
@@ -179,9 +179,10 @@ def line_chart(
     ticks = time_ticks(*span, chart.width // 95) if ticks is None else ticks
     chart.ticks = [(x(at), label) for at, label in ticks if 24 <= x(at) <= chart.width - 24]
     chart.marks = placed(marks, x, span)
+    values = [dict(line.points) for line in lines]
     rows: list[list[object]] = [
-        [x(points[0][0]), heading(points[0][0]), *[exact(value) for _, value in points]]
-        for points in zip(*(line.points for line in lines), strict=True)
+        [x(at), heading(at), *[exact(own.get(at)) for own in values]]
+        for at in sorted({at for own in values for at in own})
     ]
     chart.tips = _tips(lines, rows)
     return chart
@@ -201,15 +202,16 @@ def placed(marks: Sequence[Mark], x: Callable[[float], float], span: tuple[float
 
 
 def bar_chart(labels: Sequence[str], lines: Sequence[Line], size: tuple[int, int]) -> Chart:
-    """Lay out a group of bars for each label. The positions of the points are ignored."""
+    """Lay out a group of bars for each label. The position of a point is the index of its label."""
     chart = Chart(*size)
     y = _value_axis(chart, [v for line in lines for _, v in line.points if v is not None], compact, 1)
     slot = (chart.right - chart.left) / max(1, len(labels))
     width, every = min(64, slot * 0.72 / len(lines)), math.ceil(70 / slot)
     rows: list[list[object]] = []
+    points = [dict(line.points) for line in lines]
     for index, label in enumerate(labels):
         middle = round(chart.left + slot * (index + 0.5), 1)
-        values = [line.points[index][1] for line in lines]
+        values = [own.get(index) for own in points]
         for at, value in enumerate(values):
             if value is not None:
                 left, (top, bottom) = middle + (at - len(lines) / 2) * width, sorted((y(value), y(0)))

@@ -7,11 +7,13 @@ import io
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
+from tempfile import SpooledTemporaryFile
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
 from streamlog import Record
+from streamlog.files.column_types import types_of
 from streamlog.ui.browsing.scanning import Ranges, Scanner
 from streamlog.ui.browsing.values import Value, as_text, decode, decode_plain
 from streamlog.ui.formatting import timestamp
@@ -22,14 +24,24 @@ if TYPE_CHECKING:
 SLICE: Final = 50_000
 PIECE_CHARACTERS: Final = 64 * 1024
 COLUMNS: Final = ("partition", "offset", "timestamp", "key", "key_format", "value", "value_format", "headers")
+BATCH_RECORDS: Final = 5_000
+FIELDS_MAX: Final = 2_000
+SPOOL_BYTES: Final = 4 << 20
+
+
+def _batches(scanner: Scanner, ranges: Ranges) -> Iterator[tuple[int, list[int]]]:
+    """Yield a partition and some of its matching offsets at a time."""
+    for number, (start, end) in sorted(ranges.items()):
+        for first in range(start, end, SLICE):
+            found = scanner.scan({number: (first, min(end, first + SLICE))})[number]
+            for at in range(0, len(found), BATCH_RECORDS):
+                yield number, [offset for offset, _ in found[at : at + BATCH_RECORDS]]
 
 
 def matching(scanner: Scanner, ranges: Ranges) -> Iterator[Record]:
     """Yield all matching records, by partition and offset."""
-    for number, (start, end) in sorted(ranges.items()):
-        for first in range(start, end, SLICE):
-            found = scanner.scan({number: (first, min(end, first + SLICE))})[number]
-            yield from scanner.fetch(number, [offset for offset, _ in found])
+    for number, offsets in _batches(scanner, ranges):
+        yield from scanner.fetch(number, offsets)
 
 
 def _exported(value: Value) -> tuple[str | None, str]:
@@ -48,21 +60,70 @@ def record_row(cluster: Cluster, record: Record) -> list[Any]:
     return [record.partition, record.offset, timestamp(record.timestamp), *key, *value, headers]
 
 
+def _with_fields(
+    cluster: Cluster, scanner: Scanner, ranges: Ranges
+) -> Iterator[tuple[Record, Value, dict[str, Any]]]:
+    """Yield each matching record, its value, and the fields of its object or log line."""
+    for number, offsets in _batches(scanner, ranges):
+        lines = None
+        for record in scanner.fetch(number, offsets):
+            value = decode(cluster, record)
+            fields = value.parsed if isinstance(value.parsed, dict) else {}
+            if value.format == "Text":
+                if lines is None:
+                    lines = scanner.columns([(number, offset) for offset in offsets])
+                fields = lines.get((number, record.offset), {})
+            elif types := types_of(record.headers):
+                types.convert(fields)
+            yield record, value, fields
+
+
+def fields_as_csv(cluster: Cluster, scanner: Scanner, ranges: Ranges) -> Iterator[bytes]:
+    """Write a column for each field. The last record can add one, so the rows wait in a temporary file.
+
+    A value that is not an object, or whose fields exceed `FIELDS_MAX`, is also written whole, as `rowvalue`.
+    """
+    names: dict[str, None] = {}
+    own_count = 4
+    with SpooledTemporaryFile(SPOOL_BYTES) as spool:
+        for record, value, fields in _with_fields(cluster, scanner, ranges):
+            added = [name for name in fields if name not in names]
+            names.update(dict.fromkeys(added[: FIELDS_MAX - len(names)]))
+            key, key_format = _exported(decode(cluster, record, is_key=True))
+            own: list[Any] = [record.partition, record.offset, timestamp(record.timestamp)]
+            own += record.key if key_format == "base64" else key, None, None
+            if not isinstance(value.parsed, dict) or (added and added[-1] not in names):
+                own[4:], own_count = _exported(value), 6
+            cells = {name: spreadsheet_safe(field) for name, field in fields.items()}
+            spool.write(msgspec.json.encode([list(map(spreadsheet_safe, own)), cells]) + b"\n")
+        spool.seek(0)
+        columns = ["rowpartition", "rowoffset", "rowtime", "rowkey", "rowvalue", "rowformat"][:own_count]
+        while names.keys() & columns:
+            columns = [f"_{name}" for name in columns]
+        rows = ([*own[:own_count], *map(cells.get, names)] for own, cells in map(msgspec.json.decode, spool))
+        yield from _csv_pieces([*columns, *names], rows)
+
+
 def spreadsheet_safe(value: Any) -> str:
     """Format a CSV cell. Text that a spreadsheet would run as a formula gets a leading apostrophe."""
     if value is None:
         return ""
     text = as_text(value).replace("\0", "\\x00")
     is_formula = text[:1] in ("\t", "\r", "\n") or text.lstrip()[:1] in ("=", "+", "-", "@")
-    return f"'{text}" if is_formula and not isinstance(value, (int, float, Decimal)) else text
+    is_number = isinstance(value, (int, float, Decimal)) and text[-1].isdigit()  # unlike -inf
+    return f"'{text}" if is_formula and not is_number else text
 
 
 def as_csv(columns: Sequence[str], rows: Iterable[Iterable[Any]]) -> Iterator[bytes]:
+    return _csv_pieces(columns, (map(spreadsheet_safe, row) for row in rows))
+
+
+def _csv_pieces(columns: Sequence[str], safe_rows: Iterable[Iterable[str | None]]) -> Iterator[bytes]:
     buffer = io.StringIO()
     writer = csv.writer(buffer)
     writer.writerow(map(spreadsheet_safe, columns))
-    for row in rows:
-        writer.writerow(map(spreadsheet_safe, row))
+    for row in safe_rows:
+        writer.writerow(row)
         if buffer.tell() > PIECE_CHARACTERS:
             yield buffer.getvalue().encode(errors="backslashreplace")
             buffer.seek(0)

@@ -211,7 +211,8 @@ class Scanner:
         ]
         if [name for _, name in names] == ["value"]:
             return {}
-        return {(row[0], row[1]): {name: row[at] for at, name in names} for row in rows}
+        parsed = (row for row in rows if any(row[at] is not None for at, _ in names))
+        return {(row[0], row[1]): {name: row[at] for at, name in names} for row in parsed}
 
     def _check_cancelled(self) -> None:
         if self._cancellation.is_set:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import Record
+from streamlog.files.column_types import types_of
 from streamlog.runtime import Runtime
 from streamlog.ui.browsing.scanning import Filter, Matches, Ranges, Scanner
 from streamlog.ui.browsing.values import Cell, cell, decode, preview
@@ -46,6 +47,8 @@ class RecordPreview(msgspec.Struct, frozen=True):
     format: str
     size_bytes: int | None
     fields: dict[str, Cell] | None
+    types: dict[str, str] = {}
+    """The column types that a CSV file or a database has given the fields."""
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -69,7 +72,13 @@ def _cells(fields: dict[str, Any]) -> dict[str, Cell]:
 
 
 def entry_of(cluster: Cluster, record: Record) -> RecordPreview:
-    value = decode(cluster, record)
+    value, declared = decode(cluster, record), types_of(record.headers)
+    fields = value.parsed if isinstance(value.parsed, dict) else {}
+    cells, types = _cells(fields), {}
+    for name in islice(fields, FIELDS_MAX):
+        if declared is not None and name in declared.types:
+            label, converted = visible(name, 80), declared.converters[name](fields[name])
+            cells[label], types[label] = Cell(cells[label].text, cell(converted).kind), declared.types[name]
     return RecordPreview(
         record.partition,
         record.offset,
@@ -78,7 +87,8 @@ def entry_of(cluster: Cluster, record: Record) -> RecordPreview:
         None if record.value is None else preview(value),
         "Tombstone" if record.value is None else value.format,
         None if record.value is None else len(record.value),
-        _cells(value.parsed) if isinstance(value.parsed, dict) and value.parsed else None,
+        cells or None,
+        types,
     )
 
 
@@ -122,17 +132,13 @@ class Listing(Job):
         plain = [(entry.partition, entry.offset) for entry in lines if entry.fields is None]
         if not plain or 2 * len(lines) <= len(entries):
             return entries
-        columns = {key: row for key, row in scanner.columns(plain).items() if _is_parsed(row)}
+        columns = scanner.columns(plain)
         return [
             msgspec.structs.replace(entry, fields=_cells(row))
             if (row := columns.get((entry.partition, entry.offset)))
             else entry
             for entry in entries
         ]
-
-
-def _is_parsed(row: dict[str, Any]) -> bool:
-    return any(value is not None for value in row.values())
 
 
 def search(

@@ -63,6 +63,7 @@ async function load(url, purpose) {
   for (const part of ["nav", "main"]) patch(document.querySelector(part), page.querySelector(part));
   if (focused.isConnected && document.activeElement !== focused) focused.focus({ preventScroll: true });
   document.title = page.title;
+  if (byId("outcome") && byId("outcome").dataset.run !== listedRun) listSources();
   return page;
 }
 
@@ -104,7 +105,7 @@ async function poll() {
 // -- Forms, links and menus
 
 function closeMenus(except) {
-  for (const menu of document.querySelectorAll("details[open]")) if (menu !== except) menu.open = false;
+  for (const menu of document.querySelectorAll(".menu[open]")) if (menu !== except) menu.open = false;
 }
 
 document.addEventListener("submit", async (event) => {
@@ -151,7 +152,7 @@ addEventListener("popstate", () => location.hash === "#main" || location.reload(
 document.addEventListener("keydown", (event) => {
   const { target, key } = event;
   if (key === "Escape") {
-    const menu = document.querySelector("details[open]");
+    const menu = document.querySelector(".menu[open]");
     if (menu) menu.querySelector("summary").focus(), closeMenus();
     else byId("close-detail")?.click();
   } else if (key === "Enter" && (event.ctrlKey || event.metaKey) && target.matches("textarea")) {
@@ -183,6 +184,7 @@ document.addEventListener("input", async ({ target }) => {
   const format = target.dataset.format && target.form.elements[target.dataset.format];
   if (format?.value === "null" && target.value) format.value = "text";
   if (target.id === "statement") suggest(target);
+  if (target.id === "source-filter") filterSources();
   if (target.id === "jump") {
     const typed = target.value;
     const found = await json(`/jump.json?q=${encodeURIComponent(typed)}`);
@@ -242,6 +244,7 @@ document.addEventListener("pointerdown", (down) => {
 
 // -- SQL completion. The names of a source's columns are fetched once it appears after FROM or JOIN.
 
+const quoted = (name) => `"${name.replaceAll('"', '""')}"`;
 const names = new Map();
 function namesOf(source) {
   if (!names.has(source)) names.set(source, json(`/sql/names.json?source=${encodeURIComponent(source)}`));
@@ -267,7 +270,7 @@ async function suggest(editor) {
     option.append(element("small", kind));
     option.onclick = () => {
       const end = editor.selectionStart;
-      editor.setRangeText(isPlain ? name : `"${name.replaceAll('"', '""')}"`, end - word.length, end, "end");
+      editor.setRangeText(isPlain ? name : quoted(name), end - word.length, end, "end");
       editor.focus();
       byId("completions").replaceChildren();
     };
@@ -287,5 +290,50 @@ byId("statement")?.addEventListener("keydown", (event) => {
   event.preventDefault();
 });
 
+// -- The list next to the SQL editor. It is reloaded after a statement that may have created or dropped something.
+
+function inserter(name, text, note = "") {
+  const button = Object.assign(element("button", "", "plain"), { title: `Insert ${name}` });
+  button.append(element("span", text, "clip"), element("small", note, "clip"));
+  button.onclick = () => {
+    const editor = byId("statement");
+    editor.setRangeText(quoted(name), editor.selectionStart, editor.selectionEnd, "end");
+    editor.focus();
+  };
+  return button;
+}
+
+function sourceEntry([name, kind]) {
+  const [entry, summary] = [element("details", ""), element("summary", "")];
+  entry.dataset.name = summary.title = name;
+  summary.append(element("span", name, "clip"), element("small", kind));
+  entry.append(summary);
+  entry.ontoggle = async () => {
+    if (!entry.open) return names.delete(name);
+    const columns = ((await namesOf(name)) ?? []).map(([column, type]) => inserter(column, column, type));
+    while (summary.nextSibling) summary.nextSibling.remove();
+    entry.append(inserter(name, `Insert the ${kind}'s name`), ...columns);
+    if (!columns.length) entry.append(element("p", "Its columns could not be read.", "faint"));
+  };
+  return entry;
+}
+
+function filterSources() {
+  const text = byId("source-filter").value.trim().toLowerCase();
+  for (const entry of byId("sources").children) {
+    entry.hidden = text ? !entry.dataset.name.toLowerCase().includes(text) : entry.dataset.name.startsWith("_");
+  }
+}
+
+let listedRun;
+async function listSources() {
+  listedRun = byId("outcome")?.dataset.run;
+  names.clear();
+  const sources = ((await namesOf("")) ?? []).filter(([, kind]) => kind !== "function" && kind !== "keyword");
+  byId("sources").replaceChildren(...sources.sort(([a], [b]) => a.localeCompare(b)).map(sourceEntry));
+  filterSources();
+}
+
+if (byId("sources")) listSources();
 if (!byId("toast").hidden) toast(byId("toast").textContent, "good");
 setTimeout(poll, POLL_MS / 3);

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from operator import itemgetter
+from typing import Any
+
 from flask import Blueprint, Response, request
 
 from streamlog.connectors import without_passwords
 from streamlog.errors import ReadOnlyError
 from streamlog.ui.formatting import visible
 from streamlog.ui.views import health
-from streamlog.ui.views.pages import action, back, choice, current_site, page, paged, render
+from streamlog.ui.views.pages import action, back, choice, current_site, page, paged, render, sorted_by
 
 blueprint = Blueprint("connectors", __name__)
 
@@ -17,8 +20,7 @@ blueprint = Blueprint("connectors", __name__)
 def connectors() -> Response:
     probe = current_site().sampler.components
     components = probe.result
-    rows, paging = paged(components.connectors)
-    described = [
+    described: list[dict[str, Any]] = [
         {
             "name": row.name,
             "kind": row.kind,
@@ -35,10 +37,20 @@ def connectors() -> Response:
             "pid": row.pid,
             "dead_letters": row.dead_letters,
         }
-        for row in rows
+        for row in components.connectors
     ]
+    words = request.args.get("q", "").lower().split()
+    matching = [row for row in described if all(word in _searched_text(row) for word in words)]
+    rows, paging = paged(
+        sorted_by(matching, {name: itemgetter(name) for name in ("records", "refused", "lag")})
+    )
     reason = probe.problem or components.problems.get("connectors")
-    return render("connectors.html", {"connectors": described, "paging": paging, "unknown_because": reason})
+    return render("connectors.html", {"connectors": rows, "paging": paging, "unknown_because": reason})
+
+
+def _searched_text(row: dict[str, Any]) -> str:
+    parts = row["name"], row["description"] or "", row["kind"], row["state"] or "no worker", *row["topics"]
+    return " ".join(parts).lower()
 
 
 @action(blueprint, "/connectors/control")

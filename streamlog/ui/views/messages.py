@@ -203,6 +203,17 @@ def _columns(entries: list[RecordPreview], is_narrow: bool) -> tuple[dict[str, s
     return kinds, [name for name, width in zip(filled, used, strict=True) if width <= space]
 
 
+def _declared_types(entries: list[RecordPreview]) -> dict[str, str]:
+    """Return the column types from the records' headers. Files in one topic can differ, and so can their rows."""
+    found: dict[str, set[str]] = {}
+    for name, type in (pair for entry in entries for pair in entry.types.items()):
+        found.setdefault(name, set()).add(type)
+    return {
+        name: " or ".join(sorted(types - {"integer"} if types & {"double", "decimal"} else types))
+        for name, types in found.items()
+    }
+
+
 @page(blueprint, "/topics/<name>/messages", is_sampled=False)
 def messages(name: str) -> Response:
     topic, filter = find_topic(name), _filter()
@@ -221,6 +232,7 @@ def messages(name: str) -> Response:
         "topic": heading(topic),
         "records": found.entries,
         "columns": kinds,
+        "types": _declared_types(found.entries),
         "times": {
             part: instant(request.args[part])
             for part in ("since", "until", "at")
@@ -311,6 +323,7 @@ def cancel() -> str:
 def export_records(name: str) -> Response:
     site, topic, filter = current_site(), find_topic(name), _filter()
     kind = choice("format", ("jsonl", "csv"))
+    layout = choice("layout", ("records", "fields") if kind == "csv" else ("records",))
     if topic.records is None:
         raise BadRequest("The export would be incomplete, because a partition has no leader.")
     selected = _between(name, _committed(topic), request.args.get("since", ""), "")
@@ -325,10 +338,15 @@ def export_records(name: str) -> Response:
             with Scanner(site.cluster, name, filter, cancellation) as scanner:
                 scanner.scan({0: (0, 1)} if filter.where else {})  # report an invalid filter as an error page
                 yield b""
-                rows = (
-                    export.record_row(site.cluster, record) for record in export.matching(scanner, ranges)
-                )
-                yield from (export.as_csv if kind == "csv" else export.as_json_lines)(export.COLUMNS, rows)
+                if layout == "fields":
+                    yield from export.fields_as_csv(site.cluster, scanner, ranges)
+                else:
+                    rows = (
+                        export.record_row(site.cluster, record) for record in export.matching(scanner, ranges)
+                    )
+                    yield from (export.as_csv if kind == "csv" else export.as_json_lines)(
+                        export.COLUMNS, rows
+                    )
                 check_topics(
                     site.cluster, {name: topic.topic_id}
                 )  # break off a download that may be incomplete

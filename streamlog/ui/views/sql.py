@@ -5,12 +5,8 @@ A URL can only run a statement read-only. One that changes something must come f
 
 from __future__ import annotations
 
-import math
 import re
-from collections.abc import Sequence
 from contextlib import AbstractContextManager
-from datetime import date, datetime, timezone
-from decimal import Decimal
 from functools import partial
 from typing import Any, Final
 
@@ -22,9 +18,9 @@ from streamlog.client.cluster.staleness import topic_ids
 from streamlog.errors import ReadOnlyError, SqlError
 from streamlog.ui.browsing import export
 from streamlog.ui.browsing.queries import Query
-from streamlog.ui.browsing.values import as_text, cell
-from streamlog.ui.charts import COLORS, Chart, Line, bar_chart, line_chart, value_ticks
-from streamlog.ui.formatting import compact, number, timestamp, visible
+from streamlog.ui.browsing.values import cell
+from streamlog.ui.formatting import visible
+from streamlog.ui.result_charts import drawing, is_numeric
 from streamlog.ui.site import Site
 from streamlog.ui.views.pages import (
     action,
@@ -43,7 +39,6 @@ from streamlog.ui.views.pages import (
     url,
 )
 from streamlog.values.numbers import with_finite_numbers
-from streamlog.values.times import EPOCH
 
 WAIT_MS: Final = 250
 JSON_WAIT_MS: Final = 5_000
@@ -51,9 +46,7 @@ URL_CHARACTERS_MAX: Final = 4_000
 HISTORY_MAX: Final = 20
 PAGE_ROWS: Final = 100
 COLUMNS_MAX: Final = 100
-BARS_MAX: Final = 60
-POINTS_MAX: Final = 1_000
-CHART_SIZE: Final = (1186, 260)
+_GROUP_BY: Final = re.compile(r"\bGROUP\s+BY\b", re.IGNORECASE)
 KEYWORDS: Final = (
     *("SELECT", "DISTINCT", "FROM", "WHERE", "GROUP BY", "HAVING", "ORDER BY", "LIMIT", "JOIN", "LEFT JOIN"),
     *("BETWEEN", "WINDOW", "TUMBLING", "HOPPING", "SESSION", "EMIT CHANGES", "CREATE STREAM", "CREATE TABLE"),
@@ -149,7 +142,8 @@ def sql() -> Response:
     }
     kind = choice("chart", ("none", "line", "bar"))
     cells = [] if is_json() else [[cell(value) for value in row[:COLUMNS_MAX]] for row in shown]
-    numeric = [at for at in range(min(len(columns), COLUMNS_MAX)) if _is_numeric(rows, at)]
+    numeric = [at for at in range(min(len(columns), COLUMNS_MAX)) if is_numeric(rows, at)]
+    is_grouped = bool(query.key_columns or _GROUP_BY.search(query.text))
     return render(
         "sql.html",
         data,
@@ -159,75 +153,10 @@ def sql() -> Response:
         names=[visible(name, 80) for name in columns[:COLUMNS_MAX]],
         numeric=numeric,
         kind=kind,
-        drawing=None if kind == "none" or is_json() else _drawing(kind, columns, rows, numeric),
+        drawing=None
+        if kind == "none" or is_json()
+        else drawing(kind, columns[:COLUMNS_MAX], rows, is_grouped),
     )
-
-
-def _number(value: Any) -> float | None:
-    if isinstance(value, bool) or not isinstance(value, (int, float, Decimal)):
-        return None
-    try:
-        return float(value) if math.isfinite(value) and abs(float(value)) < 1e300 else None
-    except OverflowError:
-        return None
-
-
-def _is_numeric(rows: Sequence[Sequence[Any]], at: int) -> bool:
-    present = [row[at] for row in rows[:200] if row[at] is not None]
-    return bool(present) and all(
-        isinstance(value, (int, float, Decimal)) and not isinstance(value, bool) for value in present
-    )
-
-
-def _milliseconds(value: Any) -> float | None:
-    if not isinstance(value, date):
-        return None
-    time = value if isinstance(value, datetime) else datetime(value.year, value.month, value.day)
-    return ((time if time.tzinfo else time.replace(tzinfo=timezone.utc)) - EPOCH).total_seconds() * 1000
-
-
-def _drawing(
-    kind: str, columns: Sequence[str], rows: list[tuple[Any, ...]], numeric: list[int]
-) -> tuple[Chart, list[Line], int] | None:
-    """Chart the numeric columns against the first column. Return the chart, its series and its row count."""
-    series = [at for at in numeric if at > 0][: len(COLORS)] or numeric
-    if not series:
-        return None
-
-    def lines(points: Sequence[tuple[float, Sequence[Any]]]) -> list[Line]:
-        return [
-            Line(
-                visible(columns[at], 40),
-                color,
-                [(x, _number(row[at])) for x, row in points],
-                len(series) == 1,
-            )
-            for at, color in zip(series, COLORS, strict=False)
-        ]
-
-    if kind == "bar":
-        drawn = lines(list(enumerate(rows[:BARS_MAX])))
-        labels = [as_text(row[0]) for row in rows[:BARS_MAX]]
-        return bar_chart(labels, drawn, CHART_SIZE), drawn, len(labels)
-    rows = rows[:POINTS_MAX]
-    is_epoch = columns[0].lower() in ("rowtime", "windowstart", "windowend") and 0 in numeric
-    is_time = is_epoch or any(isinstance(row[0], date) for row in rows)
-    if is_time or (0 in numeric and series != [0]):
-        position = _milliseconds if is_time and not is_epoch else _number
-        points = sorted(
-            ((x, row) for row in rows if (x := position(row[0])) is not None), key=lambda point: point[0]
-        )
-        span = (points[0][0], points[-1][0]) if points else (0, 1)
-        ticks = None if is_time else [(tick, compact(tick)) for tick in value_ticks(*span)]
-        drawn = lines(points)
-        chart = line_chart(drawn, span, CHART_SIZE, heading=timestamp if is_time else number, ticks=ticks)
-        return chart, drawn, len(points)
-    drawn, labels = lines(list(enumerate(rows))), [visible(as_text(row[0]), 18) for row in rows]
-    every = list(enumerate(labels))[:: len(labels) // 8 + 1]
-    chart = line_chart(
-        drawn, (-0.5, len(rows) - 0.5), CHART_SIZE, heading=lambda at: labels[int(at or 0)], ticks=every
-    )
-    return chart, drawn, len(rows)
 
 
 @blueprint.get("/sql/export")
@@ -256,7 +185,9 @@ def names() -> Response:
         except SqlError:
             return json_response([])
         return json_response([(row[0], row[1].lower()) for row in rows[:500]])
+    site.sampler.freshen()
     found = dict.fromkeys(site.sampler.partitions.result.topics, "topic")
-    for kind in ("stream", "table", "function"):
+    for kind in ("stream", "table"):
         found.update({row[0]: kind for row in site.cluster.sql(f"SHOW {kind}s", read_only=True)})
-    return json_response([*found.items(), *((word, "keyword") for word in KEYWORDS)])
+    functions = {row[0]: "function" for row in site.cluster.sql("SHOW FUNCTIONS", read_only=True)}
+    return json_response([*found.items(), *functions.items(), *((word, "keyword") for word in KEYWORDS)])
