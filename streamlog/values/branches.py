@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any, Final
 
 TAG: Final = "-type"
@@ -34,6 +35,11 @@ def with_tags(value: Any, names: frozenset[str]) -> Any:
         tag = {TAG: value.name} if type(value) is Branch and value.name in names else {}
         return tag | {key: with_tags(item, names) for key, item in value.items()}
     return [with_tags(item, names) for item in value] if type(value) is list else value
+
+
+def without_tags(document: bytes) -> bytes:
+    """Remove `TAG` from the compact JSON of a result of `with_tags`."""
+    return re.sub(rb'\{"%b":"[^"]*",?' % TAG.encode(), b"{", document)
 
 
 def with_branches(value: Any, names: frozenset[str]) -> Any:

@@ -188,6 +188,7 @@ def test_console_imports_only_the_public_api() -> None:
     public["streamlog.values.times"] = ["EPOCH", "epoch_ms", "timestamp_of"]  # likewise
     public["streamlog.values.numbers"] = ["with_finite_numbers"]  # likewise
     public["streamlog.files.column_types"] = ["types_of"]  # likewise
+    public["streamlog.values.branches"] = ["TAG", "without_tags"]  # likewise
     public["streamlog.client.recording"] = ["total_of"]  # likewise
     public["streamlog.client.cluster.letters"] = ["ERROR_HEADER"]  # likewise
     public["streamlog.client.events.reading"] = ["has_key_index", "records_between"]

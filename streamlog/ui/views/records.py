@@ -30,6 +30,7 @@ from streamlog.ui.views.pages import (
     url,
 )
 from streamlog.ui.views.topics import check_online, find_topic, heading
+from streamlog.values.branches import TAG, without_tags
 
 HEADERS_MAX: Final = 100
 EDITED_BYTES_MAX: Final = 1_000_000
@@ -189,8 +190,10 @@ def _like(cluster: Cluster, record: Record, part: str, text: str) -> bytes:
     decoded = cluster.schemas.decode(record, key=part == "key")
     if decoded is None:
         raise BadRequest(f"The {part} of the original record has no registered schema.")
+    has_lost_tags = decoded.schema.type == "AVRO" and f'"{TAG}"' not in text
+    original = without_tags(decoded.json) if has_lost_tags else decoded.json
     with suppress(ValueError, RecursionError):  # the encoder reports invalid JSON
-        if msgspec.json.format(text.encode(), indent=-1) == msgspec.json.format(decoded.json, indent=-1):
+        if msgspec.json.format(text.encode(), indent=-1) == msgspec.json.format(original, indent=-1):
             return raw
     found = _schema(decoded.schema.id, f"{record.topic}-{part}")
     if found["subject"] is None:
@@ -198,7 +201,7 @@ def _like(cluster: Cluster, record: Record, part: str, text: str) -> bytes:
             f"The {part}'s schema is not a version of {record.topic}-{part}. Choose another format."
         )
     encode = cluster.schemas.json_encoder(found["subject"], found["version"], message=decoded.message)
-    edited, unedited = (encode(data)[_ID_BYTES:] for data in (text, decoded.json))
+    edited, unedited = (encode(data)[_ID_BYTES:] for data in (text, original))
     header = dict(record.headers).get(f"__{part}_schema_id") or b""
     framed = header + raw
     start = _GUID_BYTES if framed[0] else _ID_BYTES

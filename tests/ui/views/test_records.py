@@ -147,6 +147,9 @@ def test_registered_record_is_sent_with_its_own_schema(cluster: streamlog.Cluste
     sent = [(one.value, one.headers) for one in cluster.topic("t")[0].read()]
     assert sent[3:] == [*sent[:3], (frame + b"\4\0\2", ()), (b"\4\0\2", sent[2][1][:1])]
     client.page("/topics/t/produce?record=0@1", 'value="schema:0@1" selected')
+    tagged = '{"id": 2, "kind": {"-type": "shop.Debit", "n": 1}}'
+    client.post("/topics/t/produce", value=tagged, value_format="schema:0@1")
+    assert cluster.topic("t")[0].read()[-1].value == frame + b"\4\2\2"
 
 
 def test_pages_show_the_instant_of_a_time(cluster: streamlog.Cluster, client: Client) -> None:
