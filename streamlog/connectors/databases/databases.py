@@ -16,6 +16,9 @@ from streamlog.connectors.databases.sql_types import is_number_type, sa
 from streamlog.errors import ConnectorError
 from streamlog.errors.redacting import without_passwords
 
+UNTYPED_COLUMN: Final = "streamlog_untyped"
+"""The comment of a text column that was created for nulls, and takes the type of its first values."""
+
 _CONFLICTS: Final = ("23001", "23503", "23505", "23P01", "428C9")
 """The SQLSTATE codes of restrict, foreign key, unique and exclusion violations, and of a changed identity."""
 _BINDING_ERRORS: Final = (ValueError, TypeError, OverflowError)
@@ -74,7 +77,9 @@ class Database:
     is_case_sensitive = False
     lowercases_ascii_only = False
     alters_types = True
-    """Whether a column's type can change. If not, any column can store a value of a wider type."""
+    """Whether a column's type must change to store wider values. If not, it changes only to become text."""
+    decimal_digits_max = 1_000, 1_000
+    """The largest precision and scale of a decimal column."""
     alters_key_types = False
     holds_nan = False
     can_copy = False
@@ -105,8 +110,9 @@ class Database:
             "timestamptz": sa.DateTime(timezone=True),
             "json": sa.JSON(),
             "text": sa.Text(),
+            "binary": sa.LargeBinary(),
         }
-        """The type of a new column, for each kind that `inference.py` returns."""
+        """The type of a new column, for each kind without digits."""
 
     # -- connections and errors ------------------------------------------------------------------------------
 
@@ -240,6 +246,18 @@ class Database:
         """Return the definition of a table whose comment `has_marker` finds. A connection must have been opened."""
         return sa.Table(name, sa.MetaData(), *columns, comment=comment, **options)
 
+    def column_type(self, kind: str) -> Any:
+        """Return the type of a new column, for a kind that `inference.py` returns."""
+        if not kind.startswith("decimal:"):
+            return self.column_types[kind]
+        precision, scale = map(int, kind.removeprefix("decimal:").split(","))
+        fits = precision <= self.decimal_digits_max[0] and scale <= self.decimal_digits_max[1]
+        return sa.Numeric(precision, scale) if fits else self.column_types["numeric"]
+
+    def untyped_column(self, name: str) -> Any:
+        """Return the definition of a column that `reflect` finds with the comment `UNTYPED_COLUMN`."""
+        return sa.Column(name, self.column_types["text"], comment=UNTYPED_COLUMN)
+
     def key_type(self, kind: Any, count: int = 1) -> Any:
         """Return the type for one of `count` primary key columns."""
         return kind
@@ -247,6 +265,13 @@ class Database:
     def define(self, connection: Any, execute: Callable[[Any], Any]) -> None:
         """Call a function that creates or alters a table."""
         execute(connection)
+
+    def retype(self, column: Any, kind: str, connection: Any) -> None:
+        """Change a column's type, and convert its values."""
+        execute_raw(
+            f"ALTER TABLE {self.qualified(column.table)} {self.retyping(connection, column, kind)}",
+            connection,
+        )
 
     def retyping(self, connection: Any, column: Any, kind: str) -> str:
         """Return the ALTER TABLE action that changes a column's type and nothing else."""

@@ -49,6 +49,12 @@ class RowEntry(msgspec.Struct, gc=False):
     cells: Fields | None = None
     """For a CSV row with column types, the original strings from which `fields` was converted."""
 
+    @property
+    def typed_fields(self) -> Fields:
+        """The fields whose types come from a header, as keys."""
+        types = types_of(self.record.headers)
+        return self.cells or (types.types if types else {})
+
     def key_in(self, columns: list[str]) -> Fields | str | None:
         """Return the key in the version of its schema that has exactly these fields, or else as it is."""
         if isinstance(self.key, dict) and self.record.headers and self.key.keys() != set(columns):
@@ -127,7 +133,7 @@ def entry_of(record: Record) -> RowEntry:
     if record.value is None and (record.key is not None or _TRUNCATION in record.headers):
         return RowEntry(record, None, key, table)
     fields = fields_of(record, DECODER)
-    if record.headers and (types := types_of(record.headers)):
+    if record.headers and (types := types_of(record.headers)) and not types.is_native:
         return RowEntry(record, types.convert(dict(fields)), key, table, fields)
     return RowEntry(record, fields, key, table)
 

@@ -8,10 +8,12 @@ from typing import Any, Final
 
 from streamlog.connectors.databases.entries import RowEntry
 from streamlog.connectors.running.schema_headers import value_schema
-from streamlog.files.column_types import SCHEMA_TYPES, types_of
-from streamlog.values.inference import MIXED, common_kind, kind_of
+from streamlog.files.column_types import SCHEMA_TYPES, ColumnTypes, types_of
+from streamlog.values.inference import LONG, MIXED, common_kind, kind_of, kinds_of
 from streamlog.values.numbers import NON_FINITE, is_exact
 
+UNTYPED: Final = "untyped"
+"""The kind of a field that has only been null, and whose type no header gives."""
 _NON_FINITE: Final = "non-finite"
 """The kind of a string such as "NaN", which some databases can store among numbers."""
 
@@ -19,7 +21,7 @@ _NON_FINITE: Final = "non-finite"
 def inferred_kinds(
     entries: Iterable[RowEntry], spelling: Callable[[str], str], holds_nan: bool
 ) -> dict[str, str]:
-    """Return the kind of each column. A field that is always null gets none, unless a header gives its type.
+    """Return the kind of each column. That of a declared decimal may have digits, as in `decimal:10,2`.
 
     Args:
         entries: The rows.
@@ -34,20 +36,40 @@ def inferred_kinds(
                 if name not in nulls and (name in entry.fields or name in schema.omitted):
                     other = "object" if shape.kind in ("record", "array", "map") else "string"
                     nulls[name] = SCHEMA_TYPES.get(shape.kind, other).partition(":")[0]
-        declared = entry.cells and types_of(entry.record.headers)
+        declared = types_of(entry.record.headers)
         for name, value in (entry.fields or {}).items():
-            is_typed = not isinstance(value, str) and _kind_of(value) != "decimal"
-            if declared and name in declared.types and is_typed:
-                kinds.setdefault(name, set()).add(declared.types[name])
+            seen = kinds.setdefault(name, set())
+            if declared and name in declared.types and (kind := _declared_kind(declared, name, value)):
+                seen.add(kind)
             elif value is not None:
-                kinds.setdefault(name, set()).add(_kind_of(value))
+                seen.add(_kind_of(value))
     columns: dict[str, tuple[str, set[str]]] = {}
-    for name, seen in ({name: {kind} for name, kind in nulls.items()} | kinds).items():
+    for name in {**nulls, **kinds}:
+        seen = kinds.get(name) or ({nulls[name]} if name in nulls else set())
         columns.setdefault(spelling(name), (name, set()))[1].update(seen)
     return {name: _column_kind(seen, holds_nan) for name, seen in columns.values()}
 
 
+def _declared_kind(declared: ColumnTypes, name: str, value: Any) -> str | None:
+    """Return the kind that a header gives a field, unless the value has another, as after a transform."""
+    kind = declared.types[name]
+    if not declared.is_native:
+        return None if isinstance(value, str) or _kind_of(value) == "decimal" else kind
+    if kind == "decimal" and _kind_of(value) == "decimal" and name not in declared.digits:
+        return kind
+    is_special = isinstance(value, str) and value.lower().lstrip("-") in ("nan", "infinity")
+    if is_special or kinds_of([declared.converters[name](value)]) <= {kind, "bytes"}:
+        return "decimal:" if declared.specs[name] == "decimal" else declared.specs[name]
+    return None
+
+
 def _column_kind(kinds: set[str], holds_nan: bool) -> str:
+    if not kinds:
+        return UNTYPED
+    if declared := {kind for kind in kinds if kind.startswith("decimal:")}:
+        if len(kinds) == 1 and kinds != {"decimal:"}:
+            return min(kinds)
+        kinds = kinds - declared | {LONG, "double"}
     if _NON_FINITE in kinds and len(kinds) > 1 and holds_nan:
         kinds = kinds - {_NON_FINITE} | {"double"}
     if kinds <= {"array", "object"}:

@@ -109,6 +109,7 @@ class MySql(Database):
     )
     without_foreign_keys = "SET foreign_key_checks = 0"
     has_session_offset = True
+    decimal_digits_max = _PRECISION_MAX, _SCALE_MAX
 
     def __init__(self, url: Any) -> None:
         super().__init__(url)
@@ -119,6 +120,7 @@ class MySql(Database):
             **dict.fromkeys(("timestamp", "timestamptz"), self._dialect.DATETIME(fsp=6)),
             "time": self._dialect.TIME(fsp=6),
             "text": self._dialect.LONGTEXT(),
+            "binary": self._dialect.LONGBLOB(),
         }
         sa.event.listen(self.engine, "connect", self._configure)
         sa.event.listen(self.engine, "begin", self.follow_time_zone)
@@ -293,6 +295,8 @@ class MySql(Database):
         return super().new_table(name, *columns, comment=comment, **options)
 
     def key_type(self, kind: Any, count: int = 1) -> Any:
+        if kind is self.column_types["binary"]:
+            return sa.VARBINARY(_KEY_CHARACTERS_MAX // count)
         is_unbounded = isinstance(kind, (sa.String, sa.JSON))  # which MySQL cannot index
         return sa.String(_KEY_CHARACTERS_MAX // count) if is_unbounded else kind
 

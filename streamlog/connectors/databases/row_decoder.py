@@ -68,7 +68,8 @@ class ExactRowDecoder:
 
         Unless `ignores_keys` is set, a record key matches only if it repeats the fields of the key columns.
         """
-        if not self._is_all_text and any(types_of(record.headers) for record in records if record.headers):
+        declared = (types_of(record.headers) for record in records if record.headers)
+        if not self._is_all_text and any(types and not types.is_native for types in declared):
             return None
         try:
             decoded = list(map(self._decode, [record.value or b"" for record in records]))

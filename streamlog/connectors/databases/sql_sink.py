@@ -53,6 +53,7 @@ from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_m
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.files.column_types import types_of
 from streamlog.record import Record
 
 OFFSETS: Final = "streamlog_offsets"
@@ -255,6 +256,7 @@ class SqlSink(Sink):
     def _table_changes(self, name: str, entries: list[RowEntry]) -> Identified:
         target = self._targets.get(name)
         if target is not None and target.has_columns_for(entries):
+            self._targets[name] = target = self._definitions.typed(target, entries)
             with suppress(ConnectorError):
                 identified = self._identified(target, entries)
                 if not identified.refused:
@@ -267,6 +269,7 @@ class SqlSink(Sink):
             target = self._load(name, entries[0].record, entries)
         if target is None:
             return Identified([], [], False)
+        self._targets[name] = target = self._definitions.typed(target, entries)
         identified = self._identified(target, entries)
         if any(isinstance(error, ColumnTypeError) for _, error in identified.refused):
             self._targets[name] = target = self._definitions.widened(target, entries)
@@ -328,6 +331,9 @@ class SqlSink(Sink):
         names = {self._table or table_of(record) or record.topic for record in records}
         target = self._existing(names.pop(), records[0]) if len(names) == 1 else None
         if target is None or target.decoder is None:
+            return False
+        declared = {types_of(record.headers) for record in records} if target.untyped else ()
+        if any(types and not target.untyped.isdisjoint(types.types) for types in declared):
             return False
         ignores_keys = self._identity.is_unkeyed(target) and (
             not target.keys or _marker(target) in self._positions

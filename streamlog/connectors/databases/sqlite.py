@@ -17,12 +17,14 @@ from streamlog import pitfalls
 from streamlog.connectors.databases import column_values
 from streamlog.connectors.databases.column_values import Converter
 from streamlog.connectors.databases.databases import (
+    UNTYPED_COLUMN,
     Constraints,
     Database,
     Reflection,
     RowConflictError,
     Spellings,
     Weigher,
+    execute_raw,
 )
 from streamlog.connectors.databases.sql_types import AnyValue, is_number_type, sa
 from streamlog.errors import ConfigError, ConnectorError
@@ -39,7 +41,10 @@ _ROWID: Final = (
     "WHERE pk AND 'pk' NOT IN (SELECT origin FROM pragma_index_list(:name))"
 )
 _DEFINITIONS: Final = """
-SELECT type, sql FROM sqlite_master WHERE tbl_name = :name COLLATE NOCASE AND type IN ('table', 'trigger')"""
+SELECT type, sql FROM sqlite_master WHERE tbl_name = :name COLLATE NOCASE AND sql NOT NULL ORDER BY type <> 'table'"""
+_STORED_COLUMNS: Final = "SELECT name, type FROM pragma_table_info(:name)"
+_UNTYPED: Final = "UNTYPED_TEXT"
+"""A type with text affinity. It replaces the comment `UNTYPED_COLUMN`, because SQLite has no comments."""
 _ON_CONFLICT: Final = re.compile(r"\bON\s+CONFLICT\b", re.IGNORECASE)
 _BEFORE_INSERT: Final = re.compile(r"(?<!\sAFTER)\sINSERT\s+ON\b", re.IGNORECASE)
 _COLLATIONS: Final[dict[str, Callable[[str], object]]] = {
@@ -96,6 +101,8 @@ class Sqlite(Database):
         table, types, *_ = super().reflect(connection, schema, name)
         rowid = self.catalog(connection, _ROWID, table).scalar()
         for column, declared in self.catalog(connection, _OTHER_TYPES, table).all():
+            if declared == _UNTYPED:
+                table.columns[column].comment = UNTYPED_COLUMN
             if type(types.get(column)) is sa.NUMERIC:  # as SQLAlchemy reads an unknown type, such as UUID
                 types[column] = AnyValue()
                 may_be_untyped = declared == "ANY" and self.engine.dialect.server_version_info >= (3, 37)
@@ -147,15 +154,48 @@ class Sqlite(Database):
         marker = sa.CheckConstraint("1", name=comment)  # SQLite has no comments
         return super().new_table(name, *columns, marker, comment=comment, **options)
 
+    def untyped_column(self, name: str) -> Any:
+        kind = sa.types.UserDefinedType()
+        kind.get_col_spec = lambda **_: _UNTYPED
+        return sa.Column(name, kind)
+
+    def retype(self, column: Any, kind: str, connection: Any) -> None:
+        """Recreate the table with its rows, indexes and triggers, because SQLite cannot alter a column."""
+        connection.exec_driver_sql("BEGIN IMMEDIATE")
+        declared = dict(map(tuple, self.catalog(connection, _STORED_COLUMNS, column.table)))
+        definition, *dependents = (sql for _, sql in self.catalog(connection, _DEFINITIONS, column.table))
+        table, name = self.qualified(column.table), self.quoted(column.name)
+        pattern = rf'([(,]\s*"?{re.escape(name)}"?\s+){re.escape(declared[column.name])}'
+        definition, count = re.subn(pattern, rf"\g<1>{kind}", definition)
+        if count != 1:
+            raise ConnectorError(f"cannot find the type of column {name} in the definition of table {table}")
+        connection.connection.driver_connection.create_function("streamlog_text", 1, _exact_text)
+        names = list(map(self.quoted, declared))
+        values = [f"streamlog_text({name})" if other == name else other for other in names]
+        for statement in (
+            f"CREATE TEMP TABLE streamlog_rows AS SELECT {', '.join(values)} FROM {table}",
+            f"DROP TABLE {table}",
+            definition,
+            f"INSERT INTO {table} ({', '.join(names)}) SELECT * FROM temp.streamlog_rows",
+            "DROP TABLE temp.streamlog_rows",
+            *dependents,
+        ):
+            execute_raw(statement, connection)
+
     def wider_types(self, column: Any, kind: Any, values: list[Any], may_be_text: bool) -> Iterator[Any]:
         is_float = isinstance(kind, sa.Float)
         if not is_float and not (may_be_text and isinstance(kind, sa.Date)):
             yield from super().wider_types(column, kind, values, may_be_text=False)
         if may_be_text and not isinstance(kind, sa.String):
             yield AnyValue(is_float)
+            yield sa.Text()  # any other column would store `01067` as a number
 
 
 # -- converters ----------------------------------------------------------------------------------------------
+
+
+def _exact_text(value: Any) -> Any:
+    return repr(value) if type(value) is float else value  # SQLite would round it to 15 digits
 
 
 def _untyped(value: Any) -> Any:

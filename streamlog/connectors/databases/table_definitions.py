@@ -2,7 +2,8 @@
 
 A column is widened only if `auto_evolve` is set, with two exceptions for tables that the sink created, whose
 types are a guess from the first batch: a float column becomes an exact one rather than lose digits, and the
-columns of a CSV file follow its later rows.
+columns whose types came from a header follow later rows. A column that has only been null takes the type of its
+first values.
 """
 
 from __future__ import annotations
@@ -11,10 +12,11 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from streamlog.connectors.databases.column_values import warn_of_text
+from streamlog import pitfalls
+from streamlog.connectors.databases.column_values import to_bytes, warn_of_text
 from streamlog.connectors.databases.databases import Database, execute_raw
 from streamlog.connectors.databases.entries import ALTERNATE_KEY, KEY, ORIGIN, RowEntry, hides_key
-from streamlog.connectors.databases.inference import inferred_kinds
+from streamlog.connectors.databases.inference import UNTYPED, inferred_kinds
 from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
@@ -52,7 +54,7 @@ class TableDefinitions:
         if target.has_columns_for(entries):
             return target
         types = target.by_column(self._inferred_types(entries))
-        missing = {column: kind for column, kind in types.items() if not target.has_column(column)}
+        missing = {column: kind for column, kind in types.items() if kind and not target.has_column(column)}
         statements = [
             self._alter(target, f"ADD COLUMN {self._database.quoted(column)} {self._compiled(kind)}")
             for column, kind in missing.items()
@@ -84,24 +86,48 @@ class TableDefinitions:
                 )
         return None
 
+    def typed(self, target: Target, entries: list[RowEntry]) -> Target:
+        """Give each column that has only been null the type of the values that `entries` have for it."""
+        filled = {
+            name
+            for entry in (entries if target.untyped else ())
+            for name, value in target.by_column(entry.fields or {}).items()
+            if value is not None and name in target.untyped
+        }
+        types, has_changed = target.by_column(self._inferred_types(entries if filled else [])), False
+        for name in filled:
+            with self._database.transaction() as connection:
+                if target.has_values(connection, name):
+                    target.untyped.remove(name)
+            if name in target.untyped and not isinstance(types[name], sa.String):
+                if self._retype(target, name, types[name]):
+                    has_changed = True
+                else:
+                    subject = f"column {name!r} of {target.table.fullname}"
+                    message = f"it was null at first, and remains text: {self._failures[name]}"
+                    remedy = f"Change its type to {self._compiled(types[name])}"
+                    pitfalls.warn("column-became-text", subject, message, count=0, remedy=remedy)
+        return self._reread(target, {}) if has_changed else target
+
     def widened(self, target: Target, entries: list[RowEntry]) -> Target:
         """Widen columns, where that is allowed and possible, so that they hold the values of `entries`."""
         types, self._failures = {}, {}
-        cells = {name for entry in entries if entry.cells for name in target.by_column(entry.cells)}
+        typed = {name for entry in entries for name in target.by_column(entry.typed_fields)}
         for name, values in self._misfits(target, entries).items():
-            from_csv = target.is_inferred and name in cells
+            follows = target.is_inferred and name in typed and target.converters[name] is not to_bytes
             is_float = target.is_inferred and isinstance(target.types[name], sa.Float)
-            allowed = self._auto_evolve or from_csv or is_float
-            for kind in self._best_types(target, name, values, from_csv) if allowed else ():
-                if self._widen(target, name, kind):
+            allowed = self._auto_evolve or follows or is_float
+            for kind in self._best_types(target, name, values, follows) if allowed else ():
+                needs_change = self._database.alters_types or isinstance(kind, sa.String)
+                if not needs_change or self._retype(target, name, kind):
                     types[name] = kind
-                    if from_csv and isinstance(kind, sa.String):
+                    if follows and isinstance(kind, sa.String):
                         warn_of_text(name, target.table.fullname)
                     break
-        if not types:
-            return target
+        return self._reread(target, {} if self._database.alters_types else types) if types else target
+
+    def _reread(self, target: Target, overrides: dict[str, Any]) -> Target:
         with self._database.transaction() as connection:
-            overrides = {} if self._database.alters_types else types
             return read_target(self._database, connection, target.name, self._key, overrides)
 
     def advice(self, target: Target, entry: RowEntry) -> str:
@@ -125,14 +151,20 @@ class TableDefinitions:
         types = {spellings.get(self._spelling(column), column): kind for column, kind in types.items()}
         for key in keys:
             are_integers = {entry.has_integer_key(key) for entry in entries if entry.key}
-            types.setdefault(key, sa.BigInteger() if are_integers == {True} else sa.Text())
+            types[key] = types.get(key) or (sa.BigInteger() if are_integers == {True} else sa.Text())
         parts = [
             sa.Column(
                 key, self._database.key_type(types[key], len(keys)), primary_key=True, autoincrement=False
             )
             for key in keys
         ]
-        parts += [sa.Column(column, kind) for column, kind in types.items() if column not in keys]
+        if len(types) + len(ORIGIN) > self._database.columns_max:
+            types = {column: kind for column, kind in types.items() if kind}
+        parts += [
+            sa.Column(column, kind) if kind else self._database.untyped_column(column)
+            for column, kind in types.items()
+            if column not in keys
+        ]
         if not keys:
             parts += [
                 sa.Column(column, sa.BigInteger)
@@ -164,9 +196,13 @@ class TableDefinitions:
         return [ALTERNATE_KEY if any(hides_key(fields, key) for fields, key in keyed) else KEY]
 
     def _inferred_types(self, entries: Iterable[RowEntry]) -> dict[str, Any]:
+        """Return the type of each column, or `None` for one that has only nulls."""
         kinds = inferred_kinds(entries, self._spelling, self._database.holds_nan)
-        types = self._database.column_types
-        return {name: types[kind] for name, kind in kinds.items() if self._database.is_identifier(name)}
+        return {
+            name: None if kind == UNTYPED else self._database.column_type(kind)
+            for name, kind in kinds.items()
+            if self._database.is_identifier(name)
+        }
 
     # -- wider types -----------------------------------------------------------------------------------------
 
@@ -193,7 +229,9 @@ class TableDefinitions:
 
     def _best_types(self, target: Target, name: str, values: list[Any], may_be_text: bool) -> list[Any]:
         """Return the wider types that hold any of `values`: those that hold the most first, then the narrowest."""
-        if name in target.domains or (name in target.keys and not self._database.alters_key_types):
+        if name in target.keys and not self._database.alters_key_types:
+            return [sa.Text()] if may_be_text and not self._database.alters_types else []
+        if name in target.domains:
             return []  # another type would lose the constraints of a domain
         if getattr(target.types[name], "zerofill", False):  # it implies UNSIGNED
             values = [value for value in values if not str(value).startswith("-")]
@@ -205,11 +243,9 @@ class TableDefinitions:
             counted.append((sum(_fits(convert, value) for value in values), kind))
         return [kind for count, kind in sorted(counted, key=lambda pair: -pair[0]) if count]
 
-    def _widen(self, target: Target, name: str, kind: Any) -> bool:
+    def _retype(self, target: Target, name: str, kind: Any) -> bool:
         """Change a column's type, and return whether the database allowed it. A foreign key or view may not."""
-        if not self._database.alters_types:
-            return True
-        statement = partial(execute_raw, self._widening(target, name, kind))
+        statement = partial(self._database.retype, target.table.columns[name], self._compiled(kind))
         try:
             with self._database.transaction() as connection:
                 self._define(connection, statement)

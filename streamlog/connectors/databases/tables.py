@@ -11,6 +11,7 @@ import msgspec
 
 from streamlog.connectors.databases.column_values import Converter, json_text, with_precision
 from streamlog.connectors.databases.databases import (
+    UNTYPED_COLUMN,
     Constraints,
     Database,
     Reflection,
@@ -74,6 +75,8 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
     by_column: Callable[[Any], Fields]
     has_column: Callable[[str], bool]
     domains: set[str]
+    untyped: set[str]
+    """The text columns that were created for nulls, until they are known to have values."""
     parsed: set[str]
     """The columns that take the typed value of a CSV cell."""
     origin: list[tuple[str, int]]
@@ -113,6 +116,11 @@ class Target(msgspec.Struct, frozen=True, eq=False, kw_only=True):
             if entry.fields and not entry.fields.keys() <= known
             for name, value in self.by_column(entry.fields).items()
         )
+
+    def has_values(self, connection: Any, column: str, *conditions: Any) -> bool:
+        """Return whether a column has a value in any row that meets the conditions."""
+        is_filled = sa.type_coerce(self.table.columns[column], sa.types.NullType()).is_not(None)
+        return bool(connection.scalar(sa.select(1).where(is_filled, *conditions).limit(1)))
 
     def written_columns(self, row: Fields) -> list[str]:
         """Return the columns that a statement for this row sets."""
@@ -189,13 +197,9 @@ def read_target(
         if column not in computed - computed_keys
     }
     spellings = {}
-    for column in keys:  # make the converted key of a tombstone match the value that is stored
+    for column in keys:
         kind = types[column]
-        digits = (kind.fsp or 0) if hasattr(kind, "fsp") else getattr(kind, "precision", None)
-        if isinstance(kind, sa.DateTime) and digits is not None:
-            converters[column] = partial(
-                with_precision, digits, reflection.rounds_timestamps, converters[column]
-            )
+        converters[column] = _key_converter(reflection, kind, converters[column])
         if not is_inferred and (spell := database.key_spellings(table.columns[column], kind, converters)):
             spellings[column] = spell
     writable = {str(column.name): column for column in table.columns if column.name not in computed}
@@ -213,6 +217,9 @@ def read_target(
         by_column=names.by_column,
         has_column=names.has_column,
         domains=domains,
+        untyped={
+            c.name for c in table.columns if c.comment == UNTYPED_COLUMN and isinstance(c.type, sa.String)
+        },
         parsed={column for column, kind in types.items() if is_parsed_type(kind)},
         origin=[(column, at) for at, column in enumerate(ORIGIN) if column in types],
         computed=computed,
@@ -230,6 +237,14 @@ def read_target(
         constraints=constraints,
         decoder=decoder_for(table, keys, converters) if is_loadable else None,
     )
+
+
+def _key_converter(reflection: Reflection, kind: Any, convert: Converter) -> Converter:
+    """Return a converter with which the key of a tombstone matches the value that is stored."""
+    digits = (kind.fsp or 0) if hasattr(kind, "fsp") else getattr(kind, "precision", None)
+    if isinstance(kind, sa.DateTime) and digits is not None:
+        return partial(with_precision, digits, reflection.rounds_timestamps, convert)
+    return convert
 
 
 def _unique_indexes(database: Database, connection: Any, reflection: Reflection) -> list[_Index]:

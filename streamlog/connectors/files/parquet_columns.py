@@ -8,18 +8,19 @@ Types are identified by the strings that are stored with a sink's positions.
 
 from __future__ import annotations
 
+from base64 import b64encode
 from datetime import date, datetime, time
 from decimal import Decimal
 from functools import reduce
 from typing import Any, Final
 
 from streamlog.connectors.databases.column_values import json_text
-from streamlog.files.column_types import ARROW_TYPES, SCHEMA_TYPES
+from streamlog.files.column_types import ARROW_TYPES, SCHEMA_TYPES, ColumnTypes
 from streamlog.values.inference import INTEGERS, MIXED, common_kind, kind_of, kinds_of, promoted
 from streamlog.values.numbers import digits_of, is_exact
 from streamlog.values.shapes import TypeShape, widened
 
-INT64, DOUBLE, STRING = "int64", "double", "string"
+INT64, DOUBLE, STRING, BINARY = "int64", "double", "string", "binary"
 TIMESTAMP, TIMESTAMPTZ = ARROW_TYPES["timestamp"], ARROW_TYPES["timestamptz"]
 DECIMAL: Final = "decimal:"
 """The prefix of decimal types, which is followed by the scale."""
@@ -29,12 +30,14 @@ RECORD_KEY: Final = "record key"
 """The type of the string column `_key` once it holds the record key."""
 PLAIN_KEY: Final = "plain key"
 """The type of a key column that has one spelling for each key. Other key columns keep each record's own."""
+UNTYPED: Final = "untyped"
+"""The type of a column that has only been null. It is stored as strings, and can become any other type."""
 STRINGS: Final = (STRING, RECORD_KEY, PLAIN_KEY)
 PRECISION: Final = 38
 SCALE_MIN: Final = 18
 """The scale of a new decimal column, if its integer digits permit. It leaves room for most earlier floats."""
 
-_KINDS: Final = {stored: kind for kind, stored in ARROW_TYPES.items()}
+_KINDS: Final = {stored: kind for kind, stored in ARROW_TYPES.items()} | {BINARY: "bytes"}
 
 
 def inferred_type(values: list[Any], known: str | None = None) -> str | None:
@@ -46,7 +49,7 @@ def inferred_type(values: list[Any], known: str | None = None) -> str | None:
         return known
     kind = common_kind(_compatible(known, kinds) if known else kinds)
     if kind != "decimal":
-        return ARROW_TYPES.get(kind, known or STRING)
+        return BINARY if kind == "bytes" else ARROW_TYPES.get(kind, known or STRING)
     numbers = _decimals(values)
     if known and known.startswith(DECIMAL) and digits_of(numbers)[1] <= _scale_of(known):
         return known
@@ -76,6 +79,12 @@ def declared_type(shapes: list[TypeShape]) -> str | None:
     return f"{DECIMAL}{min(max(scale, SCALE_MIN), PRECISION - precision + scale)}"
 
 
+def header_type(types: ColumnTypes, name: str) -> str:
+    """Return the type for a column of native JSON values. A decimal keeps its declared scale."""
+    precision, scale = types.digits.get(name, (PRECISION, SCALE_MIN))
+    return ARROW_TYPES.get(types.types[name], f"{DECIMAL}{scale if precision <= PRECISION else SCALE_MIN}")
+
+
 def rescaled_type(known: str, needed: str | None) -> str | None:
     """Return the decimal type with the scale of `needed` that can replace `known`, if there is one."""
     if needed is None or not (known.startswith(DECIMAL) and needed.startswith(DECIMAL)):
@@ -95,6 +104,8 @@ def _kind_of_type(stored: str) -> str:
 
 def wider(first: str, second: str) -> str:
     """Return `first` if `second` can be widened to it, and otherwise `second`."""
+    if UNTYPED in (first, second):
+        return second if first == UNTYPED else first
     kinds = _kind_of_type(first), _kind_of_type(second)
     if kinds == ("decimal", "decimal"):
         return max(second, first, key=_rank)
@@ -107,7 +118,7 @@ def arrow_type(arrow: Any, kind: str) -> Any:
         return arrow.decimal128(PRECISION, _scale_of(kind))
     if kind == TIMESTAMPTZ:
         return arrow.timestamp("us", "UTC")
-    return arrow.type_for_alias(STRING if kind in STRINGS else kind)
+    return arrow.type_for_alias(STRING if kind in (*STRINGS, UNTYPED) else kind)
 
 
 def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
@@ -131,6 +142,8 @@ def array_of(arrow: Any, values: list[Any], kind: str) -> Any:
 
 
 def _string(value: Any) -> str:
+    if isinstance(value, bytes):
+        return b64encode(value).decode()
     return str(value) if isinstance(value, (date, time)) else json_text(value)
 
 

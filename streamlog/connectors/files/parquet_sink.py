@@ -29,14 +29,18 @@ from streamlog.connectors.files import parquet_columns
 from streamlog.connectors.files.lake_sink import FILES, Encoded, LakeSink, WideningError
 from streamlog.connectors.files.parquet_columns import (
     DECIMAL,
+    DOUBLE,
+    INT64,
     PLAIN_KEY,
     RECORD_KEY,
     STRING,
     STRINGS,
+    UNTYPED,
     array_of,
     arrow_type,
     declared_type,
     exact_type,
+    header_type,
     inferred_type,
     rescaled_type,
 )
@@ -161,9 +165,12 @@ class ParquetFormat:
                 continue
             cells = [row.get(name) for row in rows]
             declared = [schema.shapes[name] for schema in schemas.values() if name in schema.shapes]
-            column = self._column(name, cells, typed, declared, kinds.get(name), name in fixed, refused)
+            known = None if kinds.get(name) == UNTYPED else kinds.get(name)
+            column = self._column(name, cells, typed, declared, known, name in fixed, refused)
             if column is not None:
                 kinds[name], arrays[name] = column
+            elif name in kinds or _is_field(name, records, rows):
+                kinds[name], arrays[name] = UNTYPED, array_of(self._arrow, cells, STRING)
         if refused:
             raise Refused((records[number], error) for number, error in sorted(refused.items()))
         if _has_plain_keys(columns) and kinds.get(_key_column(kinds)) in STRINGS:
@@ -188,7 +195,7 @@ class ParquetFormat:
         names = [
             name
             for name, kind in columns.items()
-            if name in schema.names and schema.field(name).type != arrow_type(arrow, kind)
+            if kind != UNTYPED and name in schema.names and schema.field(name).type != arrow_type(arrow, kind)
         ]
         if not names:
             return None
@@ -269,16 +276,18 @@ class ParquetFormat:
     ) -> tuple[str, Any] | None:
         """Return a column's type and array, or `None` if it has only ever been null.
 
-        `typed` holds the index and column types of each row from a CSV file or a schema, and `shapes` the
+        `typed` holds the index and column types of each row that has them in a header, and `shapes` the
         column's types in the schemas. Such a column becomes a string column if its cells have no common type.
         """
-        values = cells
-        if typed and known not in STRINGS:
-            values = list(cells)
-            for index, types in typed:
-                if name in types.converters:
-                    values[index] = types.converters[name](cells[index])
+        values, native = _typed_values(name, cells, typed, known)
         kind = known if known and is_fixed else inferred_type(values, known)
+        if (
+            known is None
+            and native
+            and (kind is None or (kind.startswith(DECIMAL) and native.startswith(DECIMAL)))
+        ):
+            with suppress(ValueError):
+                return native, array_of(self._arrow, values, native)
         declared = declared_type(shapes) if shapes else None
         if kind is None or (known is None and declared and declared.startswith(DECIMAL)):
             kind = declared
@@ -290,7 +299,7 @@ class ParquetFormat:
                 with suppress(ValueError):
                     return candidate, array_of(self._arrow, values, candidate)
             kind = STRING
-        if kind == STRING and (known or declared or kind) not in STRINGS:
+        if kind == STRING and (known or declared or native or kind) not in STRINGS:
             warn_of_text(name, "the Parquet files")
         with suppress(ValueError):
             return kind, array_of(self._arrow, cells, kind)
@@ -336,6 +345,34 @@ def _decoded(records: list[Record], schemas: Iterable[ValueSchema]) -> list[Row]
     with suppress(msgspec.DecodeError, UnicodeDecodeError):
         return list(map(decoder.decode, values))
     return [fields_of(record, decoder) for record in records]
+
+
+def _typed_values(
+    name: str, cells: list[Any], typed: list[tuple[int, ColumnTypes]], known: str | None
+) -> tuple[list[Any], str | None]:
+    """Return a column's converted values, or `cells` itself if no header applies, and its type in a native header.
+
+    A column that was started without such a header keeps its strings, integers or doubles.
+    """
+    values, native = cells, None
+    for index, types in () if known in STRINGS else typed:
+        if types.is_native:
+            if name not in types.types or (
+                known in (INT64, DOUBLE) and types.types[name] in ("decimal", "boolean")
+            ):
+                continue
+            native = types
+        if values is cells:
+            values = list(cells)
+        if name in types.converters:
+            values[index] = types.converters[name](cells[index])
+    return values, header_type(native, name) if native else None
+
+
+def _is_field(name: str, records: list[Record], rows: list[Row]) -> bool:
+    """Return whether a column comes from record values, rather than from keys or tombstones."""
+    values = (row for record, row in zip(records, rows, strict=True) if record.value is not None)
+    return name not in (KEY, ALTERNATE_KEY) and any(name in row for row in values)
 
 
 def _key_column(kinds: Mapping[str, str]) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from streamlog.files.column_types import NATIVE_HEADER
 from streamlog.record import Record
 from streamlog.values.keys import unquoted
 from streamlog.values.shapes import TypeShape
@@ -15,7 +16,8 @@ VALUE_SCHEMA: Final = "streamlog.value-schema"
 KEY_VERSIONS: Final = "streamlog.key-versions"
 KEY_INTEGERS: Final = "streamlog.key-integers"
 """A JSON array of the key's fields that are integers in all versions. An empty name is the key itself."""
-SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_INTEGERS)
+SCHEMA_HEADERS: Final = (VALUE_SCHEMA, KEY_VERSIONS, KEY_INTEGERS, NATIVE_HEADER)
+"""The headers that describe types, and so never become columns."""
 
 
 class ValueSchema(msgspec.Struct, frozen=True):

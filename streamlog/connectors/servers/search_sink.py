@@ -220,7 +220,7 @@ class SearchSink(HttpSink):
         if second != self._second or place != self._place or record.topic != self._topic:
             self._cache_fragments(second, place, record.topic)
         ms = MILLISECONDS[timestamp % 1000]
-        if record.headers and (types := types_of(record.headers)) is not None:
+        if record.headers and (types := types_of(record.headers)) and not types.is_native:
             with suppress(msgspec.DecodeError, RecursionError):  # a transform may have replaced the value
                 value = value and _encode_typed(types.convert(_decode_object(value)))
         if key is None and self._timestamp and value and value[:2] == b'{"' and value.find(b"\n") < 0:

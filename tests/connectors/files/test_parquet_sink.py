@@ -75,6 +75,7 @@ def test_fields_are_columns(export) -> None:
     )
     table = pyarrow.parquet.read_table(path)
     assert {field.name: str(field.type) for field in table.schema} == {
+        "none": "string",
         "key": "string",
         "n": "int64",
         "price": "double",
@@ -85,7 +86,7 @@ def test_fields_are_columns(export) -> None:
         "_offset": "int64",
         "_timestamp": "timestamp[ms, tz=UTC]",
     }
-    nothing = dict.fromkeys(["n", "price", "is", "tags", "name"])
+    nothing = dict.fromkeys(["n", "price", "is", "tags", "name", "none"])
     assert rows(path) == [
         {**nothing, "key": "a", "n": 1, "price": 2.0, "is": True, "tags": '["x"]'},
         {**nothing, "key": "b", "n": 2, "price": 0.5, "name": "ä"},

@@ -17,6 +17,7 @@ from tests.connectors.conftest import cluster
 from tests.connectors.databases import (
     test_batches,
     test_column_types,
+    test_first_types,
     test_query_source,
     test_random_rows,
     test_registered_rows,
@@ -35,6 +36,7 @@ globals().update(
     for module in (
         test_batches,
         test_column_types,
+        test_first_types,
         test_query_source,
         test_random_rows,
         test_registered_rows,
