@@ -7,6 +7,7 @@ from typing import Final
 from streamlog.pitfalls.catalogue import (
     connectors,
     consumers,
+    database_sources,
     databases,
     deployments,
     producers,
@@ -30,6 +31,7 @@ AREAS: Final = {
     "Schemas": schemas.PITFALLS,
     "Connectors": connectors.PITFALLS,
     "Databases": databases.PITFALLS,
+    "Imported and captured tables": database_sources.PITFALLS,
 }
 """The declarations under the manual's headings."""
 

@@ -36,11 +36,12 @@ from streamlog.format.batch_columnar import COPY_HEADERS
 from streamlog.record import TopicPartition
 from streamlog.sql import provenance
 from streamlog.sql.conversions import report_nulls
-from streamlog.sql.formats import typed_json
+from streamlog.sql.formats import object_keys, typed_json
 from streamlog.sql.formats.column_decoders import Report, ignore_losses
 from streamlog.sql.formats.event_time import ColumnTimeRule, EventTime, milliseconds
 from streamlog.sql.formats.inference import OVERRIDABLE, SAMPLE_RECORDS, Found, Inference
 from streamlog.sql.formats.record_batches import (
+    captured_rows,
     header_column,
     latest_records,
     metadata_column,
@@ -104,6 +105,8 @@ class TopicLayout(msgspec.Struct):
     """The names of all columns, in order."""
     headers: Mapping[str, tuple[str | None, SqlType]] = {}
     """The header name and type of each header column. A name of None selects all headers."""
+    name: str = ""
+    """The name of the declared stream or table."""
 
 
 class TopicSource:
@@ -384,6 +387,8 @@ class TopicSource:
         fields = fields | {"key", "value"} | ({"timestamp"} if self.partitions > 1 else set())
         fields |= {"headers"} if "key" in self._parts_with_schemas else set()
         parts = self._timed_parts(fields, read, keeps_timestamps=True)
+        if (table := self.captured_table()) is not None:
+            parts = captured_rows(self.declared_name, table, self.partitions, parts)
         for part in latest_records(self.name, self.partitions, parts, self._identities):
             if self.event_time is not None:
                 part = replace(part, timestamps=self._times(self.event_time, part)[1])
@@ -398,6 +403,24 @@ class TopicSource:
             if self.has_registered_keys
             else None
         )
+
+    @property
+    def declared_name(self) -> str:
+        """The name of the declared stream or table, or an empty string."""
+        return self._layout.name
+
+    def captured_table(self) -> str | None:
+        """Return the result of `object_keys.selected_table`, if the first keys are objects."""
+        keys = self._layout.keys
+        if keys is None or not keys.reads_objects or self._layout.values.is_result:
+            return None
+        first = next(self._parts({"key"}, 100), None)
+        if first is None or not object_keys.has_objects(first.keys or ()):
+            return None
+        if not self.is_table:  # A stream has the records of all tables.
+            return "" if any(object_keys.key_values(key, keys.names) for key in first.keys or ()) else None
+        batches = (part.keys or [] for part in self._parts({"key"}))
+        return object_keys.selected_table(self.declared_name, keys.names, batches)
 
     def has_other_spellings(self) -> bool:
         """Return whether any key differs from the PLAIN form of its value, such as 042 for 42."""

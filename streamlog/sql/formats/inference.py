@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from streamlog.files import log_lines
-from streamlog.files.column_types import types_of
+from streamlog.files.column_types import ColumnTypes, types_of
 from streamlog.files.log_lines import line_of
 from streamlog.files.number_cells import parse_number
 from streamlog.sql.formats.column_decoders import json_values
-from streamlog.sql.formats.value_formats import JsonValues, LineValues, ValueDecoder
-from streamlog.sql.functions.types import BIGINT, STRING, TEMPORAL, TYPES_BY_KIND, UNKNOWN, SqlType
+from streamlog.sql.formats.value_formats import NATIVE_KINDS, JsonValues, LineValues, ValueDecoder
+from streamlog.sql.functions.types import BIGINT, BYTES, STRING, TEMPORAL, TYPES_BY_KIND, UNKNOWN, SqlType
 from streamlog.sql.semantics import Semantics
 from streamlog.values.inference import KINDS, MIXED, common_kind
 
@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 SAMPLE_RECORDS: Final = 1_000
 WHOLE: Final = SqlType("BIGINT", may_have_fractions=True)
 """The type of a field in which only integers have been seen."""
+_TYPES: Final = {**TYPES_BY_KIND, "bytes": BYTES}
 OVERRIDABLE: Final = ("key", "value", "headers")
 """The pseudo-columns that a field of the same name replaces."""
 Found = str | dict[str, SqlType]
@@ -47,6 +48,8 @@ class Inference:
         self._fields: dict[str, set[str]] = {}
         """The JSON fields, and the kinds of their values."""
         self._from_text: set[str] = set()
+        self._declared: dict[str, str] = {}
+        """The kinds that a database has declared, for the fields that are always null."""
         self._counts: Counter[tuple[str, type]] = Counter()
         """The number of values of each field and Python type, from the first batch with CSV types on."""
         self._numeric_strings: set[str] = set()
@@ -62,9 +65,7 @@ class Inference:
         if applies_types and part.headers and any(part.headers):
             for row, headers in zip(rows, part.headers, strict=False):
                 if isinstance(row, dict) and (types := types_of(headers)):
-                    types.convert(row)
-                    self._has_cell_types = True
-                    self._from_text.update(types.types)
+                    self._convert(row, types)
         objects = [row for row in rows if isinstance(row, dict)]
         examples = {(name, type(value)): value for row in objects for name, value in row.items()}
         for (name, python_type), value in examples.items():
@@ -78,6 +79,17 @@ class Inference:
         present = [value for value in part.values or () if value is not None]
         self._values, self._objects = self._values + len(present), self._objects + len(objects)
         self._lines += present[: SAMPLE_RECORDS - len(self._lines)]
+
+    def _convert(self, row: dict[str, object], types: ColumnTypes) -> None:
+        for name, kind in types.types.items():
+            if types.is_native:
+                self._declared[name] = NATIVE_KINDS.get(kind, kind)
+                if kind not in NATIVE_KINDS:
+                    continue
+            if name in row:
+                row[name] = types.converters[name](row[name])
+            self._has_cell_types = True
+            self._from_text.add(name)
 
     def values(self) -> ValueDecoder:
         """Return the decoder for the schema."""
@@ -113,10 +125,10 @@ class Inference:
         return not (would_hide and name.lower() in OVERRIDABLE)
 
     def _type(self, name: str) -> SqlType:
-        inferred = _common_type(self._fields[name])
+        inferred = _common_type(self._fields[name] or {self._declared.get(name, MIXED)})
         if inferred == UNKNOWN and name in self._from_text and self._counts[name, str]:
             inferred = self._mixed_type(name)
-        if name in self._from_text and (inferred.is_number or inferred.name in TEMPORAL):
+        if name in self._from_text and (inferred.is_number or inferred.name in (*TEMPORAL, "BYTES")):
             return replace(inferred, is_from_text=True)
         return inferred
 
@@ -134,13 +146,15 @@ class Inference:
 
 def _common_type(kinds: set[str]) -> SqlType:
     kind = common_kind(kinds, is_exact=False) if kinds else MIXED
-    return WHOLE if kind == "integer" else TYPES_BY_KIND.get(kind, UNKNOWN)
+    return WHOLE if kind == "integer" else _TYPES.get(kind, UNKNOWN)
 
 
 def actual_type(kind: type, expected: SqlType) -> SqlType:
     """Return the type that a value of a Python type has in a column. No other row has a say in it."""
     expected = BIGINT if expected.name == "INTEGER" else expected
     inferred = expected if kind is NoneType else TYPES_BY_KIND.get(KINDS.get(kind, MIXED), UNKNOWN)
+    if kind is bytes and expected.name == "BYTES":
+        return expected
     if inferred.name == expected.name or (inferred is BIGINT and expected.is_number):
         return expected  # In a DOUBLE column, 5 is treated as 5.0.
     return replace(inferred, is_from_text=True) if inferred.is_number and expected.is_from_text else inferred

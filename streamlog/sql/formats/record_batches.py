@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from streamlog.client.cluster.latest import LatestRecords, warn_of_missing_keys
+from streamlog.client.cluster.latest import LatestRecords, selected_records, warn_of_missing_keys
 from streamlog.columns import Columns
+from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
 from streamlog.sql.typedefs import Column
@@ -44,6 +45,25 @@ def latest_records(
                 values,
                 None if headers[0] is None else headers,
             )
+
+
+def captured_rows(name: str, table: str, partitions: int, parts: Iterable[Columns]) -> Iterator[Columns]:
+    """Yield the records of one captured table, and for its truncation a tombstone for each earlier key."""
+    truncation = object_keys.truncation_of(table)
+    keys: dict[bytes | None, None] = {}
+    for part in parts:
+        part = selected_records(part, [object_keys.table_of(key) == table for key in part.keys or ()])
+        is_row = [key != truncation for key in part.keys or ()]
+        if not all(is_row) and partitions > 1:
+            object_keys.warn_of_truncation(name)
+        elif not all(is_row):
+            after = is_row[::-1].index(False)
+            part = selected_records(part, [False] * (len(part) - after) + [True] * after)
+            keys.pop(None, None)
+            yield Columns(part.topic, part.partition, [0] * len(keys), None, [*keys], [None] * len(keys))
+            keys.clear()
+        keys.update(dict.fromkeys(part.keys or ()))
+        yield part
 
 
 def with_origins(part: Columns, batch: Batch) -> Columns:

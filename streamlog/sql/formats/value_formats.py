@@ -41,6 +41,11 @@ _AMBIGUOUS_DATE: Final = (
     "the column time (the order of day, month and year is unclear; use PARSE_TIMESTAMP, or load the file "
     "with --pattern and --date-order)"
 )
+NATIVE_KINDS: Final = {
+    "decimal": "decimal", "double": "double", "date": "date", "time": "time", "timestamp": "timestamp",
+    "timestamptz": "timestamp", "binary": "bytes",
+}  # fmt: skip
+"""The types of database columns that JSON cannot express fully, and their kinds after conversion."""
 _json_fields = getattr(speedups, "json_fields", None)
 _decode: Final = msgspec.json.Decoder().decode
 
@@ -132,15 +137,23 @@ class JsonValues(ValueDecoder):
 
     def uses_cell_types(self, name: str) -> bool:
         """Return whether CSV cells are converted for this column."""
-        return self.has_cell_types and self.columns[name].name not in ("STRING", "BYTES", *NESTED)
+        type = self.columns[name]
+        return self.has_cell_types and (type.is_from_text or type.name not in ("STRING", "BYTES", *NESTED))
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
         values = part.values or []
-        if self._is_declared and not any(part.headers or ()):
+        found = set(map(types_of, set(part.headers))) if part.headers and any(part.headers) else set()
+        has_cells = any(types and not types.is_native for types in found)
+        if self._is_declared and not has_cells:
             typed = typed_columns(values, names, self.columns)
             if typed is not None:
                 return typed
-        exact = [name for name in names if self._is_declared and self.columns[name].contains("DECIMAL")]
+        exact = [
+            name
+            for name in names
+            if (self._is_declared or self.columns[name].is_from_text)
+            and self.columns[name].contains("DECIMAL")
+        ]
         block: dict[str, Sequence[Any]] = {}
         for is_exact, some in ((False, [name for name in names if name not in exact]), (True, exact)):
             if some:
@@ -149,7 +162,8 @@ class JsonValues(ValueDecoder):
                     _match_in_any_case(values, some, columns, is_exact, self.columns)
                 block |= zip(some, columns, strict=True)
         for name in names:
-            if self.uses_cell_types(name) and part.headers and any(part.headers):
+            # A declared type, or one that a stored query inferred without the header, suffices for native JSON.
+            if self.uses_cell_types(name) and part.headers and (has_cells or self.columns[name].is_from_text):
                 block[name] = self._typed_cells(name, block[name], part.headers)
             if self._is_declared:
                 block[name] = self._converted(name, block[name], from_json, report)

@@ -25,7 +25,13 @@ from streamlog.sql.parsing.tree_transforms import parts_of, with_semantics
 from streamlog.sql.persistent.catalogue import entries as catalogue
 from streamlog.sql.persistent.catalogue.declarations import Declaration
 from streamlog.sql.persistent.catalogue.entries import Catalogue, CatalogueEntry, as_text, from_text
-from streamlog.sql.persistent.common.inputs import QuerySource, SingleSource, side_of, with_key_checks
+from streamlog.sql.persistent.common.inputs import (
+    QuerySource,
+    SingleSource,
+    respelled_sources,
+    side_of,
+    with_key_checks,
+)
 from streamlog.sql.persistent.common.join_keys import check_windowed_keys
 from streamlog.sql.persistent.common.rules import KSQLDB, STANDARD
 from streamlog.sql.persistent.common.subquery_order import check_subquery_order
@@ -235,7 +241,7 @@ class Planner:
             if before is None or not sum(source.look_at_all() for source in sources):
                 raise
             persistent = plan()
-        persistent.respelled = sorted({side.source.name for side in sides if side.respells_keys})
+        persistent.respelled = respelled_sources(sides)
         persistent.found = {
             side.source.name: as_text(inferred) for side in sides if (inferred := side.source.found)
         }

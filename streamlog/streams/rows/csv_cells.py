@@ -26,7 +26,7 @@ def inputs_of(column: ColumnFunction, values: list[Value], headers: Sequence[Hea
     if not column.needs_cell_types and (by is None or not by.is_pure):
         return values
     types = {own: types_of(own) for own in dict.fromkeys(headers)}
-    if not any(types.values()):
+    if all(found is None or found.is_native for found in types.values()):
         return values
     fields = (by or column).fields
     typed = [_typed(value, types[own], fields) for value, own in zip(values, headers, strict=True)]
@@ -42,7 +42,7 @@ def inputs_of(column: ColumnFunction, values: list[Value], headers: Sequence[Hea
 
 def _typed(value: Value, types: ColumnTypes | None, fields: frozenset[str] | None) -> Value:
     is_dict = isinstance(value, dict)
-    if types is None or not (is_dict or isinstance(value, msgspec.Struct)):
+    if types is None or types.is_native or not (is_dict or isinstance(value, msgspec.Struct)):
         return value
     cells = {
         name: convert(cell)

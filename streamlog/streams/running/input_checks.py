@@ -63,7 +63,7 @@ class InputChecks:
         if topic in self._keyed_steps and topic not in self._tables and keys.count(None) == len(columns):
             message = f"its records have no keys, so {self._keyed_steps[topic]!r} drops them"
             pitfalls.warn("records-without-keys", f"{self._subject}, topic {topic!r}", message, count=0)
-        if columns.headers and (types := types_of(columns.headers[0])) is not None:
+        if columns.headers and (types := types_of(columns.headers[0])) is not None and not types.is_native:
             self._check_cells(topic, types)
 
     def _check_cells(self, topic: str, types: ColumnTypes) -> None:

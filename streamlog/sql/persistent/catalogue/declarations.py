@@ -161,7 +161,9 @@ class Declaration(msgspec.Struct, frozen=True):
         windows = (
             [] if self.keys.window_ms is None else [name for name in WINDOW_COLUMNS if name not in self.order]
         )
-        return TopicLayout(values, self.keys, self.kind == "TABLE", [*self.order, *windows], self.headers)
+        return TopicLayout(
+            values, self.keys, self.kind == "TABLE", [*self.order, *windows], self.headers, self.name
+        )
 
     def encoder(self) -> Encode:
         """Return a function that serializes the columns in `value_names` to record values."""

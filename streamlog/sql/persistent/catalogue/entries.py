@@ -64,7 +64,10 @@ class CatalogueEntry(msgspec.Struct):
     type: str | None = None
     """The definition of a type alias from CREATE TYPE."""
     respelled: list[str] = []
-    """The source topics whose keys the query rewrites, because some had other spellings when it was created."""
+    """The source topics whose keys the query rewrites, because some had other spellings when it was created.
+
+    A source with object keys is listed as `NAME=TABLE`; see `formats.object_keys`.
+    """
     rules: str | None = None
     """The query's rules, and with them its planner; see `common.rules`. If None, the form of the query decides."""
     versions: dict[str, int] = {}

@@ -7,6 +7,8 @@
     KAFKA       /cart, and numbers in binary
     AVRO, PROTOBUF, JSON_SR: data with a registered schema; see `schema_encoding`
 
+The PLAIN and JSON formats also read the keys of database sources; see `formats.object_keys`.
+
 A time window appends its start, as in /cart@1700000000000, and a session window its first and last
 millisecond, as in /cart@0-2000. Queries compute all their keys in the PLAIN format.
 """
@@ -36,9 +38,10 @@ from streamlog.sql.formats.column_decoders import (
     strings,
     unpacked,
 )
+from streamlog.sql.formats.object_keys import has_objects, unwrapped
 from streamlog.sql.formats.value_formats import cells_of
 from streamlog.sql.functions.operators import item
-from streamlog.sql.functions.types import BIGINT, SqlType, text_of
+from streamlog.sql.functions.types import ANY, BIGINT, NESTED, SqlType, text_of
 from streamlog.sql.persistent.catalogue.options import SCHEMA_TYPES
 from streamlog.sql.persistent.catalogue.row_encoding import delimited_line
 from streamlog.sql.typedefs import Block, Column, SqlValue
@@ -75,6 +78,8 @@ class KeyLayout(msgspec.Struct, frozen=True):
     delimiter: str = ","
     registered: SchemaRows | None = None
     """The `SchemaRows` of a format that uses the schema registry; see `Declared.bound`."""
+    captured_table: str | None = None
+    """For a query that converts object keys, the result of `object_keys.selected_table`."""
 
     @property
     def names(self) -> list[str]:
@@ -86,9 +91,16 @@ class KeyLayout(msgspec.Struct, frozen=True):
         return dict(self.columns) | ({} if self.window_ms is None else dict.fromkeys(WINDOW_COLUMNS, BIGINT))
 
     @property
+    def reads_objects(self) -> bool:
+        """Whether a key may be a JSON object of the columns. One nested column is such an object itself."""
+        if self.format not in ("PLAIN", "JSON", EITHER) or self.window_ms is not None:
+            return False
+        return len(self.columns) > 1 or any(type.name not in (ANY, *NESTED) for _, type in self.columns)
+
+    @property
     def needs_conversion(self) -> bool:
         """Whether the keys are registered data, or JSON or delimited text that differs from the PLAIN format."""
-        if self.format in SCHEMA_TYPES:
+        if self.format in SCHEMA_TYPES or self.captured_table is not None:
             return bool(self.columns)
         if self.format not in ("JSON", "DELIMITED", EITHER) or not self.columns:
             return False
@@ -108,7 +120,11 @@ class KeyLayout(msgspec.Struct, frozen=True):
     def _decode(self, keys: Sequence[bytes | None], report: Report | None = None) -> list[Column]:
         """Decode all the columns of keys that have no window."""
         given: Sequence[Sequence[Any]]
-        if len(self.columns) == 1 and not self.needs_conversion:
+        is_plain = len(self.columns) == 1 and (self.format == "PLAIN" or not self.needs_conversion)
+        if self.reads_objects and (len(self.columns) == 1 or self.format == "PLAIN") and has_objects(keys):
+            names, is_binary = self.names, self.columns[0][1].name == "BYTES"
+            keys = [unwrapped(key, names, not is_plain, is_binary) for key in keys]
+        if is_plain:
             given, columns = [keys], [plain(keys, self.columns[0][1], self.format == "KAFKA")]
         else:
             given = self._split(keys, report)
@@ -210,7 +226,7 @@ class KeyLayout(msgspec.Struct, frozen=True):
         """Return bytes that are equal for equal keys, such as 042 and 42, or objects with other spacing."""
         if not self.columns:
             return keys
-        if not self.needs_conversion:
+        if not self.needs_conversion and not (self.reads_objects and has_objects(keys)):
             types = tuple(type.name for _, type in self.columns)
             if len(types) == 1 and types[0] in _ONE_SPELLING:
                 return keys

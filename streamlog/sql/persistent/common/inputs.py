@@ -19,6 +19,7 @@ import msgspec
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.conversions import IGNORED, MISREAD, report_nulls
+from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import can_be_field, plain
 from streamlog.sql.formats.event_time import EventTime
 from streamlog.sql.functions.types import STRING, UNKNOWN, SqlType
@@ -139,11 +140,12 @@ def with_key_checks(
         if not keys.columns or keys.needs_conversion or (side.key is not None and not side.has_plain_key):
             return False
         if len(keys.columns) == 1 and keys.columns[0][1].name == "STRING":
-            return False
+            return side.is_table and keys.reads_objects
         return side.is_table or (
             side.key is not None and bool(joins) and (is_nested or side.key.upper() in joined)
         )
 
+    sides = [_with_object_keys(side, respelled) for side in sides]
     if respelled is None:
         found = [side for side in sides if is_compared(side) and side.source.has_other_spellings()]
         respelled = [] if joins and len(found) == len(sides) else [side.source.name for side in found]
@@ -155,6 +157,26 @@ def with_key_checks(
         else side
         for side in sides
     ]
+
+
+def _with_object_keys(side: QuerySource, respelled: Sequence[str] | None) -> QuerySource:
+    """Make a query convert the keys of a captured table, if the topic had them when the query was created."""
+    if respelled is None:
+        table = side.source.captured_table()
+    else:
+        start = f"{side.source.declared_name.upper()}="
+        table = next((item.removeprefix(start) for item in respelled if item.startswith(start)), None)
+    return msgspec.structs.replace(side, keys=msgspec.structs.replace(side.keys, captured_table=table))
+
+
+def respelled_sources(sides: Sequence[QuerySource]) -> list[str]:
+    """Return the decisions of `with_key_checks` in the form that the catalogue stores."""
+    captured = {
+        f"{side.source.declared_name.upper()}={side.keys.captured_table}"
+        for side in sides
+        if side.keys.captured_table is not None
+    }
+    return sorted(captured | {side.source.name for side in sides if side.respells_keys})
 
 
 def event_time_of(known: Declaration, query: syntax.Query, semantics: Semantics) -> EventTime | None:
@@ -228,6 +250,8 @@ def flow_of(
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
     if side.is_table:
         app.program.table_topics.add(source.name)
+        if side.keys.captured_table is not None:
+            stream = stream.process(_of_table(source.declared_name, side.keys.captured_table), value="bytes")
     moves = partitions not in (None, source.partitions)
     converts = _needs_plain_keys(side, is_joined=key is not None) or (side.respells_keys and keeps)
     if converts or not keeps:
@@ -387,6 +411,20 @@ class RowDecoder:
 def _position(batch: Batch, index: int) -> provenance.Position:
     columns, at = batch.read_from[index]
     return columns.topic, columns.partition, columns.offsets[at]
+
+
+def _of_table(name: str, table: str) -> Callable[[Any], Any]:
+    """Return a step that keeps the records of one captured table."""
+    truncation = object_keys.truncation_of(table)
+
+    @read_only
+    def of_table(record: Any) -> Any:
+        if record.key == truncation:
+            object_keys.warn_of_truncation(name)
+            return None
+        return (record.key, record.value) if object_keys.table_of(record.key) == table else None
+
+    return of_table
 
 
 def _under_plain_key(type: SqlType, is_binary: bool) -> Callable[[Any], Any]:

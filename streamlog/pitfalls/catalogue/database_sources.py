@@ -1,0 +1,49 @@
+"""The declarations of the named warnings about imported and captured tables."""
+
+from __future__ import annotations
+
+from streamlog.pitfalls.catalogue.pitfall import Pitfall
+
+PITFALLS: tuple[Pitfall, ...] = (
+    Pitfall(
+        "table-topic-expires",
+        "A table is copied to an existing topic with the default retention, so later readers miss the rows that "
+        "have not changed.",
+        "Set the topic's `retention.ms`, to -1 to keep all rows, or set `cleanup.policy=compact`.",
+    ),
+    Pitfall(
+        "cdc-slot-unlimited",
+        "A new replication slot makes PostgreSQL retain WAL without limit while its connector is not running.",
+        "Set `max_slot_wal_keep_size`, and run `streamlog connect delete NAME` when you no longer need the "
+        "connector.",
+    ),
+    Pitfall(
+        "query-waits-for-transaction",
+        "A polling source holds back new rows, because an open PostgreSQL transaction may still add earlier ones.",
+        "Commit or roll back that transaction. The next poll or run then copies the rows.",
+    ),
+    Pitfall(
+        "query-ids-reused",
+        "The IDs of a polled table have fallen below the connector's position, so rows that reuse them are not "
+        "copied.",
+        "Import the table with `--table NAME` or `connectors.tables`, or reset the connector. In SQLite, "
+        "`AUTOINCREMENT` prevents the reuse.",
+    ),
+    Pitfall(
+        "import-keeps-old-rows",
+        "Rows of an imported table without a primary key were updated or deleted, and the topic keeps their old "
+        "versions.",
+        "Delete the topic and import the table again, or give the table a primary key.",
+    ),
+    Pitfall(
+        "table-mixes-sources",
+        "A SQL table reads a topic that several captured tables share, and none of them has its name.",
+        "Name it after one of them, or capture them with `topic_per_table=True`.",
+    ),
+    Pitfall(
+        "table-ignores-truncation",
+        "A captured table was truncated. A SQL table applies that only in pull queries of a topic with one "
+        "partition.",
+        "Capture the table again into a new topic, and empty it with `DELETE` in future.",
+    ),
+)

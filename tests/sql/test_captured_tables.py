@@ -1,0 +1,116 @@
+"""SQL over the records of database sources: object keys and native column types."""
+
+import json
+from datetime import date, datetime
+from decimal import Decimal
+
+import pytest
+
+import streamlog
+from streamlog.files.column_types import native_headers
+
+
+@pytest.fixture
+def cluster():
+    with streamlog.open(":memory:") as cluster:
+        yield cluster
+
+
+def send(cluster, topic, *records, partitions=2, headers=()):
+    cluster.create_topic(topic, partitions=partitions, exist_ok=True)
+    with cluster.producer() as producer:
+        for pair in records:
+            key, value = (
+                json.dumps(part, separators=(",", ":")).encode() if isinstance(part, dict) else part
+                for part in pair
+            )
+            producer.send(topic, value, key=key, headers=headers)
+
+
+def rows(cluster, query, *parameters):
+    return sorted(map(tuple, cluster.sql(query, *parameters)))
+
+
+@pytest.mark.parametrize(
+    ("type", "kept", "deleted", "expected"),
+    [
+        ("INT", 7, 8, 7),
+        ("STRING", '"a"', "b", '"a"'),
+        ("TIMESTAMP", "2026-01-02T03:04:05Z", "2026-01-03T00:00:00Z", datetime(2026, 1, 2, 3, 4, 5)),
+        ("DECIMAL(5, 2)", 7.5, 8, Decimal("7.50")),
+        ("BYTES", "AAE=", "AAI=", b"\0\1"),
+    ],
+)
+def test_lookup_join_and_deletion_by_primary_key(cluster, type, kept, deleted, expected):
+    send(cluster, "a", *(({"Id": key}, {"Id": key, "n": 1}) for key in (kept, deleted)))
+    send(cluster, "b", ({"k": 1}, {"k": 1, "a": kept}), ({"k": 2}, {"k": 2, "a": deleted}))
+    cluster.sql(
+        f"CREATE TABLE a (id {type} PRIMARY KEY, n INT); CREATE TABLE b (k INT PRIMARY KEY, a {type})"
+    )
+    join = "SELECT b.k AS number, a.n FROM b JOIN a ON b.a = a.id"
+    cluster.sql(f"CREATE TABLE j AS {join}; CREATE TABLE renamed AS SELECT id AS other, n FROM a")
+    send(cluster, "a", ({"Id": deleted}, None))
+    assert rows(cluster, "SELECT * FROM a WHERE id = ?", expected) == [(expected, 1)]
+    assert rows(cluster, "SELECT * FROM renamed") == [(expected, 1)]
+    assert rows(cluster, "SELECT * FROM j") == rows(cluster, join) == [(1, 1)]
+
+
+def test_composite_key_in_another_order(cluster):
+    send(cluster, "t", *(({"a": n, "b": "x"}, {"n": n}) for n in range(4)), ({"a": 2, "b": "x"}, None))
+    cluster.sql("CREATE TABLE t (b STRING PRIMARY KEY, a INT PRIMARY KEY, n INT)")
+    cluster.sql("CREATE TABLE sums AS SELECT b, SUM(n) AS total FROM t GROUP BY b")
+    assert rows(cluster, "SELECT n FROM t WHERE a = 3 AND b = 'x'") == [(3,)]
+    assert rows(cluster, "SELECT * FROM sums") == [("x", 4)]
+
+
+def test_stream_joins_a_captured_table(cluster):
+    send(cluster, "t", *(({"id": f"k{n}"}, {"n": n}) for n in range(6)))
+    cluster.sql(
+        "CREATE TABLE t (id STRING PRIMARY KEY, n INT); CREATE STREAM s (id STRING KEY, m INT) WITH (partitions=2)"
+    )
+    cluster.sql("CREATE STREAM j AS SELECT s.id, m, n FROM s JOIN t ON s.id = t.id")
+    send(cluster, "s", *((b"k%d" % n, {"m": n}) for n in range(6)))
+    assert rows(cluster, "SELECT m, n FROM j") == [(n, n) for n in range(6)]
+
+
+def test_tables_that_share_a_topic_are_selected_by_name(cluster, caplog):
+    send(cluster, "shop", *(({"__table": name, "id": 1}, {"n": name}) for name in ("a", "sales.b")))
+    for name in "abc":
+        cluster.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, n STRING) WITH (kafka_topic='shop')")
+    join = "SELECT a.id, a.n AS x, b.n AS y FROM a JOIN b ON a.id = b.id"
+    cluster.sql(f"CREATE TABLE j AS {join}")
+    assert rows(cluster, "SELECT * FROM j") == rows(cluster, join) == [(1, "a", "sales.b")]
+    assert "table-mixes-sources" not in caplog.text
+    rows(cluster, "SELECT * FROM c")
+    assert "table-mixes-sources" in caplog.text
+
+
+def test_key_column_with_another_name_has_the_whole_key(cluster):
+    send(cluster, "t", ({"id": 1}, {"id": 1}))
+    cluster.sql("CREATE TABLE t (k STRING PRIMARY KEY, id INT)")
+    assert rows(cluster, "SELECT * FROM t") == [('{"id":1}', 1)]
+
+
+def test_truncation_is_applied_or_reported(cluster, caplog):
+    for name, partitions in ("one", 1), ("two", 2):
+        send(cluster, name, ({"id": 1}, {"n": 1}), ({}, None), ({"id": 2}, {"n": 2}), partitions=partitions)
+        cluster.sql(f"CREATE TABLE {name} (id INT PRIMARY KEY, n INT)")
+    assert rows(cluster, "SELECT * FROM one") == [(2, 2)]
+    assert rows(cluster, "SELECT * FROM one WHERE id = 1") == []
+    assert "table-ignores-truncation" not in caplog.text
+    rows(cluster, "SELECT * FROM two")
+    assert "table-ignores-truncation" in caplog.text
+
+
+def test_undeclared_topic_has_the_types_of_the_table(cluster):
+    types = {"price": "decimal:30,2", "at": "timestamptz", "day": "date", "logo": "binary", "ok": "boolean"}
+    value = b'{"price":12345678901234567890.1,"at":"2026-01-02T03:04:05Z","day":"2026-01-02","logo":"AAE=","ok":1}'
+    send(cluster, "t", ({"id": 1}, value), headers=native_headers(types))
+    expected = [
+        (Decimal("12345678901234567890.10"), datetime(2026, 1, 2, 3, 4, 5), date(2026, 1, 2), b"\0\1")
+    ]
+    cluster.sql("CREATE STREAM s AS SELECT price, at, day, logo FROM t")
+    for name in "ts":
+        assert rows(cluster, f"SELECT price, at, day, logo FROM {name}") == expected
+    as_text = "SELECT SUBSTRING(at, 11, 3), TO_BYTES(logo, 'base64') FROM t WHERE day LIKE '2026%' AND ok = 1"
+    assert rows(cluster, as_text) == [("T03", b"\0\1")]
