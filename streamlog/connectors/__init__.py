@@ -11,6 +11,7 @@ from streamlog.client.cluster.connectors import ConnectorInfo, Connectors
 from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import query
 from streamlog.connectors.databases.sql_sink import sql
+from streamlog.connectors.databases.table_source import tables
 from streamlog.connectors.files.file_sink import file
 from streamlog.connectors.files.file_source import files
 from streamlog.connectors.files.parquet_sink import parquet
@@ -46,6 +47,7 @@ __all__ = [
     "resent_filter",
     "search",
     "sql",
+    "tables",
     "webhook",
     "without_passwords",
 ]

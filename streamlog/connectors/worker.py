@@ -37,6 +37,7 @@ from streamlog.connectors.running.requests import ask_workers, handle_requests
 from streamlog.connectors.running.resending import resend
 from streamlog.connectors.running.sink_connector import SinkConnector
 from streamlog.connectors.running.source_connector import SourceConnector
+from streamlog.connectors.running.source_part import create_topic
 from streamlog.connectors.running.source_tasks import SharedSourceConnector
 from streamlog.connectors.running.standby import Standby, runner_of
 from streamlog.errors import ConfigError, ConnectorError, IllegalStateError, UnknownTopicOrPartitionError
@@ -145,8 +146,7 @@ class Worker:
         is_partitioned = hasattr(source, "partitions")
         self._check(name, source.partitions if is_partitioned else source)
         checked = parsed(name, options)
-        if to not in self._cluster.topics:
-            self._cluster.create_topic(to, exist_ok=True)
+        create_topic(self._cluster, to, source)
         _make_dead_letters(self._cluster, checked, [to])
         check_positions_topic(self._cluster)
         kind = SharedSourceConnector if is_partitioned else SourceConnector

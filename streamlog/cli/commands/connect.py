@@ -14,6 +14,12 @@ import msgspec
 from streamlog import pitfalls
 from streamlog.cli.arguments import CONNECT, Commands, add_command, add_kafka_config, add_sync
 from streamlog.cli.commands.connect_control import add_parsers
+from streamlog.cli.commands.connect_tables import (
+    add_table_arguments,
+    has_table_topics,
+    with_table_topics,
+    with_tables,
+)
 from streamlog.cli.failures import LOCKED, CommandError, Terminated, UsageError
 from streamlog.cli.following import FollowedTopics
 from streamlog.cli.interrupts import SLICE_SECONDS, Interrupts
@@ -45,6 +51,7 @@ Examples:
   streamlog connect lines sqlite:///logs.db             copy the topic to the table `lines`
   streamlog connect 'logs/*.log' lines sqlite:///logs.db --follow
   streamlog connect ./orders.csv orders --format csv    import CSV, with field names from its header
+  streamlog connect sqlite:///shop.db shop --all-tables import each table into a topic shop.TABLE
   streamlog connect orders ./orders.csv                 export the topic as CSV
   streamlog connect orders lake/                        write Parquet files (or to s3://BUCKET/NAME)
   streamlog connect run connectors.toml --follow        run the connectors in a configuration file
@@ -105,6 +112,7 @@ def add_parser(commands: Commands) -> None:
         help="parse input files as JSON (documents may span lines or be in an array) or as CSV",
     )
     add_file_arguments(parser)
+    add_table_arguments(parser)
     parser.add_argument(
         "--complete",
         action="store_true",
@@ -138,7 +146,7 @@ def _add_shared(parser: argparse.ArgumentParser) -> None:
 
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Copy between the given endpoints until the input ends or a signal arrives."""
-    return _copy(arguments, terminal, _steps(arguments), are_named=False)
+    return _copy(arguments, terminal, with_tables(_steps(arguments), arguments), are_named=False)
 
 
 def run_file(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -176,7 +184,7 @@ def _copy(
         with _without_secrets():
             ends = [
                 endpoints.add(worker, name, source, target, {**retry_options, **options})
-                for name, source, target, options in steps
+                for name, source, target, options in with_table_topics(steps)
             ]
         if arguments.follow:
             terminal.note("streamlog: waiting for new data; press Ctrl-C to stop")
@@ -262,6 +270,8 @@ def _print_summary(worker: Worker, steps: list[Step], terminal: Terminal) -> Non
     for status in worker.status():
         refused = f", {plural(status.refused, 'record')} rejected" if status.refused else ""
         source, target = ends[status.name]
+        if any(step.name == status.name and has_table_topics(step) for step in steps):
+            target += ".*"
         if not terminal.quiet:
             terminal.line(f"copied {plural(status.records, 'record')} from {source} to {target}{refused}")
 

@@ -34,6 +34,7 @@ NEW_KEY: Final = "__debezium.newkey"
 _BEGIN: Final = struct.Struct(">QqI")
 _COMMIT: Final = struct.Struct(">QQ")
 _NUMBER: Final = struct.Struct(">I")
+_TYPE: Final = struct.Struct(">Ii")
 _SHORT: Final = struct.Struct(">H")
 _VALUE, _NULL, _UNCHANGED = b"tnu"
 _NEW: Final = ord("N")
@@ -58,6 +59,7 @@ class Relation(msgspec.Struct, frozen=True):
     """Extra key fields that distinguish tables sharing a topic."""
     topic: str = ""
     """The destination topic, if each table has its own."""
+    type_headers: Headers = ()
 
     @property
     def as_written(self) -> str:
@@ -65,7 +67,7 @@ class Relation(msgspec.Struct, frozen=True):
         return self.name if self.schema == "public" else f"{self.schema}.{self.name}"
 
 
-Describe = Callable[[int, str, str, list[str], list[int], list[int]], Relation | None]
+Describe = Callable[[int, str, str, list[str], list[int], list[int], list[int]], Relation | None]
 
 
 class Transaction(msgspec.Struct):
@@ -130,7 +132,7 @@ def headers_of(relation: Relation, operation: bytes, transaction: int | None, ti
     }
     if transaction is not None:
         found["__txId"] = b"%d" % transaction
-    return tuple(found.items())
+    return (*found.items(), *relation.type_headers)
 
 
 class Changes:
@@ -142,7 +144,8 @@ class Changes:
         Args:
             rows: The decoder for row values.
             describe: A function that builds a `Relation` from a table's OID, schema, name, column names,
-                column types and key column indexes. It returns `None` for a table that is not captured.
+                column types, type modifiers and key column indexes. It returns `None` for a table that is not
+                captured.
         """
         self.records: list[Record] = []
         self.incomplete: list[Incomplete] = []
@@ -197,15 +200,21 @@ class Changes:
         has_key_flags = message[at] not in _WITHOUT_KEY_FLAGS
         (count,) = _SHORT.unpack_from(message, at + 1)
         at += 3
-        columns, types, keys = [], [], []
+        columns, types, modifiers, keys = [], [], [], []
         for index in range(count):
             if has_key_flags and message[at]:
                 keys.append(index)
             column, at = _text(message, at + 1)
             columns.append(column)
-            types.append(_NUMBER.unpack_from(message, at)[0])
+            type_oid, modifier = _TYPE.unpack_from(message, at)
+            types.append(type_oid)
+            modifiers.append(modifier)
             at += 8
-        self._relations[oid] = self._describe(oid, schema or "pg_catalog", name, columns, types, keys)
+        self._relations[oid] = self._describe(
+            oid, schema or "pg_catalog", name, columns, types, modifiers, keys
+        )
+        if self.transaction is not None:  # it may have altered the table
+            self.transaction.headers.clear()
 
     def _insert(self, message: bytes) -> None:
         if (relation := self._counted(message)) is not None:

@@ -66,6 +66,24 @@ class Publications:
                 "database, or publication= must name an existing publication"
             ) from None
 
+    def add(self, tables: list[Table]) -> None:
+        """Publish more tables.
+
+        The brief lock waits for their writers, whose open transactions could otherwise make the server decode
+        later changes with the old list of tables.
+        """
+        for table in tables:
+            if table.membership is None:
+                name = self._new_rows if table.identity_problem else self._all_changes
+                if name not in self.existing():
+                    raise ConnectorError(
+                        f"{table.name} needs the missing publication {name!r}; use another connector"
+                    )
+                with self._connection.transaction():
+                    self._connection.execute("SET LOCAL lock_timeout = '1s'")
+                    self._connection.execute(f"LOCK TABLE {table.root.name} IN SHARE ROW EXCLUSIVE MODE")
+                    self._connection.execute(f"ALTER PUBLICATION {quoted(name)} ADD {_listed([table])}")
+
     def drop(self) -> None:
         """Drop both publications if they exist."""
         names = f"{quoted(self._all_changes)}, {quoted(self._new_rows)}"

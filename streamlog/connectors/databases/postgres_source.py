@@ -7,6 +7,9 @@
 The replication slot makes the database retain its log until the connector has read it. The slot follows the
 connector's position, and after a crash the log is read again from there.
 
+A table that is added later gets a snapshot of its own, and its earlier changes in the log are skipped. The
+other tables catch up first, because its rows may reference their new ones.
+
 Invariant: only stored changes are confirmed to the server. If the slot is ahead of the stored position, it
 was read by another client or recreated. Changes have then been lost, and the connector stops with an error.
 
@@ -17,7 +20,7 @@ from __future__ import annotations
 
 import hashlib
 import re
-from collections.abc import Generator, Iterable, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, contextmanager
 from typing import Any, Final
 
@@ -41,7 +44,7 @@ from streamlog.connectors.databases.postgres_snapshot import (
 from streamlog.connectors.databases.postgres_tables import Catalog, Table
 from streamlog.connectors.databases.postgres_values import OPTIONS, adapt
 from streamlog.connectors.databases.postgresql import PostgreSql
-from streamlog.connectors.running.source_part import Batch
+from streamlog.connectors.running.source_part import TABLE_TOPIC, Batch
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.runtime import ThreadedRuntime
 
@@ -76,6 +79,8 @@ _ACTIVE: Final = "SELECT FROM pg_replication_slots WHERE slot_name = %s AND acti
 _DROP_SLOT: Final = (
     "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = %s"
 )
+_SECRET: Final = re.compile("password|secret|_key|conninfo")
+"""Matches the connection parameters that a position must not store."""
 _SYSTEM: Final = "SELECT system_identifier::text FROM pg_control_system()"
 _BEGIN: Final = "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY"
 _SESSION_OPTIONS: Final = "-c synchronous_commit=local"
@@ -119,9 +124,21 @@ def postgres(
     return PostgresSource(database, names, topic_per_table, publication)
 
 
+def slot_name(name: str, cluster: str) -> str:
+    """Return the name of a connector's replication slot, given the ID of its cluster's positions topic."""
+    words = re.sub(r"[^a-z0-9]+", "_", name.lower())[:30]
+    return f"streamlog_{words}_{hashlib.sha256(f'{cluster} {name}'.encode()).hexdigest()[:12]}"
+
+
+def drop_slot(url: str, slot: str) -> None:
+    """Drop a replication slot and its publications, as `PostgresSource.release` does."""
+    PostgresSource(database_for(url), [], False, None).release({"slot": slot})
+
+
 class PostgresSource:
     """A source that reads a snapshot of the tables and then streams the change log."""
 
+    topic_config = TABLE_TOPIC
     closes_when_paused = True
     """A paused connector must not hold table locks, a transaction or a replication connection."""
 
@@ -133,6 +150,7 @@ class PostgresSource:
         self._names = names
         self._publication = publication
         self._name = self._slot = self._topic = "streamlog"
+        self._open_topic: Callable[[str], str] = str
         self._runtime = ThreadedRuntime()
         self._details: dict[str, Any] = {}
         self._details_ms = 0
@@ -140,9 +158,28 @@ class PostgresSource:
 
     def introduce(self, name: str, cluster: str, topic: str) -> None:
         """Set the topic and derive a slot name that is unique to this connector and cluster."""
-        self._name, self._topic = name, topic
-        words = re.sub(r"[^a-z0-9]+", "_", name.lower())[:30]
-        self._slot = f"streamlog_{words}_{hashlib.sha256(f'{cluster} {name}'.encode()).hexdigest()[:12]}"
+        self._name, self._topic, self._slot = name, topic, slot_name(name, cluster)
+
+    def use_table_topics(self, topic: str, open_topic: Callable[[str], str]) -> None:
+        """Set the function that prepares the topic of a table."""
+        self._open_topic = open_topic
+
+    def release(self, position: Position | None) -> None:
+        """Drop the replication slot and the connector's own publications, if they exist.
+
+        Raises:
+            ConnectorError: The database is unavailable, or the slot is in use.
+        """
+        self._slot = slot = (position or {}).get("slot", self._slot)
+        try:
+            with self._database.errors(), self._connected() as connection:
+                self._wait_for_slot(connection)
+                connection.execute(_DROP_SLOT, [slot])
+                Publications(connection, slot).drop()
+        except (ConnectionError, ConnectorError) as error:
+            raise ConnectorError(
+                f"cannot drop the replication slot: {error}. To do it yourself, run {_drop_statements(slot)}"
+            ) from None
 
     def details(self) -> dict[str, Any]:
         """Return the slot name, the bytes of log retained for it, and the warnings logged so far, if any."""
@@ -158,16 +195,39 @@ class PostgresSource:
         """Yield batches indefinitely, resuming after `position`."""
         with self._database.errors(), self._connected() as connection:
             checks.check_server(connection)
-            catalog = Catalog(connection, self._names, self._topic if self.names_topics else None)
+            catalog = self._catalog(connection, self._names, position)
             if position is None:
                 position = self._begin(connection, catalog)
             else:
+                names = self._captured_names(catalog, position)
+                added = [name for name in self._names if name not in names]
+                catalog = self._catalog(connection, names, position)
                 position = self._resume(connection, catalog, position)
-            position = yield from self._snapshot(connection, catalog, position)
-            self._wait_for_slot(connection)
-            with closing(ChangeLog(self._arguments())) as log:
-                log.start(self._slot, position["lsn"], catalog.publications, connection)
-                yield from self._changes(connection, catalog, log, position)
+                if added:
+                    end = _select_lsn(connection, "SELECT pg_current_wal_flush_lsn()::text")
+                    position = yield from self._copy(connection, catalog, position, end)
+                    if len(names) == 1:
+                        position = {**position, "only_table": position["tables"][0]}
+                    catalog = self._catalog(connection, [*names, *added], position)
+                    position = self._add_tables(connection, catalog, position)
+            yield from self._copy(connection, catalog, position)
+
+    def _copy(
+        self, connection: Any, catalog: Catalog, position: Position, end: int | None = None
+    ) -> Generator[Batch, None, Position]:
+        """Yield the rest of the snapshot and then the log, up to the LSN `end` if there is one."""
+        for topic in {table.relation.topic or self._topic for table in catalog.referenced_first()}:
+            self._open_topic(topic)
+        position = yield from self._snapshot(connection, catalog, position)
+        self._wait_for_slot(connection)
+        with closing(ChangeLog(self._arguments())) as log:
+            log.start(self._slot, position["lsn"], catalog.publications, connection)
+            for records, reached in self._changes(connection, catalog, log, position):
+                if end is not None and (not records or parse_lsn(position["lsn"]) >= end):
+                    break
+                position = reached
+                yield records, position
+        return position
 
     # -- connections -----------------------------------------------------------------------------------------
 
@@ -195,16 +255,52 @@ class PostgresSource:
 
     # -- starting and resuming -------------------------------------------------------------------------------
 
-    def _begin(self, connection: Any, catalog: Catalog) -> Position:
-        """Check the tables, recreate the slot, open a transaction on its snapshot, and return the position."""
-        catalog.publications = [] if self._publication is None else [self._publication]
-        tables = catalog.tables()
-        checks.check_standby_names(connection)
+    def _catalog(self, connection: Any, names: list[str], position: Position | None) -> Catalog:
+        catalog = Catalog(connection, names, self._topic if self.names_topics else None)
+        if self._publication is not None:
+            catalog.publications = [self._publication]
+        elif position is not None:
+            catalog.publications = Publications(connection, self._slot).existing()
+        catalog.only_table = (position or {}).get("only_table")
+        return catalog
+
+    def _captured_names(self, catalog: Catalog, position: Position) -> list[str]:
+        """Return the configured names of the position's tables. Raise `ConfigError` if one was removed."""
+        names = {table.name: name for table, name in zip(catalog.tables(), self._names, strict=True)}
+        if not names.keys() >= set(position["tables"]):
+            raise ConfigError(
+                f"tables={[*names]}, but the stored position is for {position['tables']}; tables can only be "
+                "added, so reset the connector or use another one",
+                option="tables",
+            )
+        return [names[name] for name in position["tables"]]
+
+    def _check_tables(self, connection: Any, tables: list[Table]) -> None:
         checks.check_publishable(connection, tables)
         if self._publication is not None:
             checks.check_published(connection, self._publication, tables)
         checks.check_topics(tables)
         checks.check_readable(connection, tables)
+
+    def _add_tables(self, connection: Any, catalog: Catalog, position: Position) -> Position:
+        """Publish the tables that `position` lacks, open a transaction on their snapshot, and add them to it."""
+        tables = catalog.tables()
+        self._check_tables(connection, tables)
+        if self._publication is None:
+            Publications(connection, self._slot).add(tables[len(position["tables"]) :])
+        with closing(ChangeLog(self._arguments())) as log:
+            lsn, snapshot = log.create_slot(None)
+            _import_snapshot(connection, snapshot)
+        with _locks_released(connection):
+            reviewed = self._reviewed(connection, catalog.tables(), position)
+        added = [table for table in catalog.referenced_first() if table.name not in position["tables"]]
+        return restart_tables(connection, added, {**reviewed, **start_snapshot(connection, [])}, lsn)[1]
+
+    def _begin(self, connection: Any, catalog: Catalog) -> Position:
+        """Check the tables, recreate the slot, open a transaction on its snapshot, and return the position."""
+        tables = catalog.tables()
+        checks.check_standby_names(connection)
+        self._check_tables(connection, tables)
         with closing(ChangeLog(self._arguments())) as log:  # fails if the user lacks REPLICATION
             self._wait_for_slot(connection)
             connection.execute(_DROP_SLOT, [self._slot])
@@ -214,6 +310,12 @@ class PostgresSource:
         with _locks_released(connection):
             tables = catalog.tables()  # a table may have gained a partition
             self._warn(checks.limitations(connection, tables, self._publication is None))
+        if connection.execute("SHOW max_slot_wal_keep_size").fetchone() == ("-1",):
+            message = (
+                "whenever it is not running, its replication slot makes PostgreSQL retain WAL without limit, which "
+                f"can fill the disk. To drop the slot in SQL, run {_drop_statements(self._slot)}"
+            )
+            pitfalls.warn("cdc-slot-unlimited", f"connector {self._name!r}", message, count=0)
         [(system,)] = connection.execute(_SYSTEM).fetchall()
         return {
             "database": system,
@@ -242,19 +344,9 @@ class PostgresSource:
 
         Raises:
             ConnectorError: Changes have been lost.
-            ConfigError: The configured tables differ from those in the position.
         """
-        own = Publications(connection, self._slot)
-        catalog.publications = own.existing() if self._publication is None else [self._publication]
         tables = self._current_tables(connection, catalog)
         checks.check_topics(tables)
-        identifiers = self._identifiers(tables)
-        if position["tables"] != identifiers["tables"]:
-            raise ConfigError(
-                f"tables={identifiers['tables']}, but the stored position is for {position['tables']}; use "
-                "another connector for different tables",
-                option="tables",
-            )
         if cause := self._slot_problem(connection, position) or self._table_problem(tables, position):
             raise ConnectorError(f"{cause}. Changes are lost; {checks.NEW_SNAPSHOT}")
         if "snapshot" in position:
@@ -269,8 +361,11 @@ class PostgresSource:
         return tables
 
     def _identifiers(self, tables: list[Table]) -> Position:
-        """Return the position fields that reveal whether a table was replaced or published differently."""
+        """Return the position fields that locate the slot, and reveal a replaced or republished table."""
+        url = self._database.engine.url._replace(password=None)
         identifiers: Position = {
+            "slot": self._slot,
+            "url": str(url.difference_update_query(name for name in url.query if _SECRET.search(name))),
             "tables": [table.name for table in tables],
             "oids": [table.root.oid for table in tables],
         }
@@ -407,6 +502,10 @@ class PostgresSource:
             message = f"one was dropped or renamed: {error}"
             self._warn([checks.Limitation("cdc-changes-lost", "captured tables", message, _NEW_SNAPSHOT)])
         return position
+
+
+def _drop_statements(slot: str) -> str:
+    return f"SELECT pg_drop_replication_slot('{slot}'); DROP PUBLICATION IF EXISTS {slot}, {slot}_new_rows"
 
 
 def _import_snapshot(connection: Any, snapshot: str) -> None:

@@ -8,9 +8,10 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.connectors.databases.postgres_changes import TABLE, Relation
-from streamlog.connectors.databases.postgres_values import learn
+from streamlog.connectors.databases.postgres_values import declared_type, learn
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest
+from streamlog.files.column_types import native_headers
 
 FILTERS_SINCE: Final = 150_000
 """The first server version with column lists and row filters in publications."""
@@ -34,7 +35,7 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema)' ORDER BY 1
 """
 _COLUMNS: Final = """
-SELECT attname, atttypid, attgenerated FROM pg_attribute
+SELECT attname, atttypid, atttypmod, attgenerated FROM pg_attribute
 WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
 _INDEX_COLUMNS: Final = """
@@ -155,6 +156,8 @@ class Catalog:
         """Create a catalog. `topic` is the prefix for per-table topics, or `None` for one shared topic."""
         self.publications: list[str] = []
         """The publications in use. A table in none of them is described as the connector would publish it."""
+        self.only_table: str | None = None
+        """The table that had the topic to itself before others were added. Its keys do not name it."""
         self._connection = connection
         self._version: int = connection.info.server_version
         self._names = names
@@ -203,7 +206,14 @@ class Catalog:
         return Membership(publication, operations, member_oid, columns, row_filter)
 
     def logged_relation(
-        self, oid: int, schema: str, name: str, columns: list[str], types: list[int], keys: list[int]
+        self,
+        oid: int,
+        schema: str,
+        name: str,
+        columns: list[str],
+        types: list[int],
+        modifiers: list[int],
+        keys: list[int],
     ) -> Relation | None:
         """Build a `Relation` from a definition in the log, or return `None` if the table is not captured.
 
@@ -216,6 +226,7 @@ class Catalog:
         else:
             return None
         learn(self._connection, types)
+        specs = [declared_type(self._connection, *pair) for pair in zip(types, modifiers, strict=True)]
         is_deferrable = False
         if table.unpublished_key:
             keys = []
@@ -229,6 +240,7 @@ class Catalog:
             types=tuple(types),
             keys=tuple(keys),
             is_key_deferrable=is_deferrable,
+            type_headers=native_headers(dict(zip(columns, specs, strict=True))),
         )
 
     def _references(self) -> list[tuple[int, int]]:
@@ -256,11 +268,13 @@ class Catalog:
         membership = self.membership(oid, schema, name)
         listed = None if membership is None else membership.columns
         types: dict[str, int] = {}
+        specs: dict[str, str | None] = {}
         generated: list[str] = []
-        for column, type_oid, generation in self._connection.execute(_COLUMNS, [oid]).fetchall():
+        for column, type_oid, modifier, generation in self._connection.execute(_COLUMNS, [oid]).fetchall():
             is_publishable = not generation or (generation == _STORED and self._version >= GENERATED_SINCE)
             if is_publishable and (listed is None or column in listed):
                 types[column] = type_oid
+                specs[column] = declared_type(self._connection, type_oid, modifier)
             elif generation:
                 generated.append(column)
         learn(self._connection, types.values())
@@ -268,6 +282,7 @@ class Catalog:
         unpublished_key = [column for column in key if column not in types]
         keys = () if unpublished_key else tuple(index for index, column in enumerate(types) if column in key)
         relation = Relation(oid, schema, name, tuple(types), tuple(types.values()), keys, is_deferrable)
+        relation = msgspec.structs.replace(relation, type_headers=native_headers(specs))
 
         found = [LeafTable(*row) for row in self._connection.execute(_PARTS, {"oid": oid})]
         root = next(part for part in found if part.oid == oid)
@@ -298,6 +313,6 @@ class Catalog:
         if self._topic is not None:
             topic = f"{self._topic}.{_NOT_IN_TOPICS.sub('_', relation.as_written)}"
             return msgspec.structs.replace(relation, topic=topic)
-        if len(self._names) == 1:
+        if len(self._names) == 1 or relation.as_written == self.only_table:
             return relation
         return msgspec.structs.replace(relation, key_prefix={TABLE: relation.as_written})

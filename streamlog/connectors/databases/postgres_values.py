@@ -15,12 +15,21 @@ from typing import Any, Final
 
 import msgspec
 
+from streamlog.files.column_types import decimal_spec
+
 TEXT_FORMAT: Final = 0
 TEXT: Final = 25
 JSON: Final = ("json", "jsonb")
 NUMBERS: Final = ("numeric", "float4", "float8")
 TIMESTAMPS: Final = ("timestamp", "timestamptz")
 DEFAULT_LOADERS: Final = ("bool", "bytea", "int2", "int4", "int8", "oid", "text", "varchar", "name")
+COLUMN_TYPES: Final = {
+    16: "boolean", 17: "binary", 20: "integer", 21: "integer", 23: "integer", 26: "integer", 700: "double",
+    701: "double", 1082: "date", 1083: "time", 1114: "timestamp", 1184: "timestamptz", 1700: "decimal",
+}  # fmt: skip
+"""The types of `streamlog.files.column_types`, by OID."""
+_FIRST_USER_OID: Final = 16_384
+_DOMAIN: Final = "SELECT typbasetype, typtypmod FROM pg_type WHERE oid = %s"
 
 SETTINGS: Final = {
     "datestyle": "ISO",
@@ -71,6 +80,19 @@ def adapt(connection: Any) -> None:
     for info in list(adapters.types):
         if info.name not in DEFAULT_LOADERS:
             adapters.register_loader(info.oid, own.get(info.name, text))
+
+
+def column_type(oid: int, precision: int | None, scale: int | None) -> str | None:
+    """Return the name of a built-in type in the type header, if it has one."""
+    kind = COLUMN_TYPES.get(oid)
+    return decimal_spec(precision, scale) if kind == "decimal" else kind
+
+
+def declared_type(connection: Any, oid: int, modifier: int) -> str | None:
+    """Return the `column_type` for a type and its modifier. A domain has that of its base type."""
+    while oid >= _FIRST_USER_OID:
+        oid, modifier = connection.execute(_DOMAIN, [oid]).fetchone() or (0, -1)
+    return column_type(oid, *divmod(modifier - 4, 1 << 16))
 
 
 def learn(connection: Any, oids: Iterable[int]) -> None:

@@ -4,8 +4,8 @@
 
 A transaction that commits late can add a row with a lower value than rows that are already visible. END is
 therefore the maximum that was visible `settle_ms` ago. All lower values have been committed since, unless a
-transaction took longer than that; the rows of such a transaction are never read. Updates and deletes are not
-detected either, unless the column increases with every change.
+transaction took longer than that. On PostgreSQL the source also waits for such transactions; on MySQL their rows
+are never read. Updates and deletes are not detected, unless the column increases with every change.
 
 Several rows may have the same value, and more may be added with it later. The position therefore also holds a
 digest of each copied row whose value equals `after`; see `seen_rows.py`. Only the database compares values,
@@ -31,10 +31,13 @@ from streamlog.connectors.databases.databases import Database
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.mysql import zone_name
 from streamlog.connectors.databases.seen_rows import SeenRows
+from streamlog.connectors.databases.source_dialects import correct_binary, source_dialect
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import NameSource, is_table_name, resolve
-from streamlog.connectors.running.source_connector import Batch
+from streamlog.connectors.running.connector import IS_STOPPING
+from streamlog.connectors.running.source_part import TABLE_TOPIC, Batch
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.files.column_types import native_headers
 from streamlog.record import Record
 from streamlog.runtime import ThreadedRuntime
 from streamlog.values.numbers import ENCODER
@@ -43,6 +46,10 @@ ROWS_MAX: Final = 2_000
 EQUAL_ROWS_MAX: Final = 1_000_000
 """The maximum number of rows with the same value, which bounds the size of the position."""
 SPOOL_BYTES_MAX: Final = 16 * 1024 * 1024
+SETTLE_MS: Final = 1_000
+WRITER_POLL_MS: Final = 100
+WRITER_POLLS_MAX: Final = 100
+"""After this many checks of an open transaction, the source warns and reports that it has no data."""
 ID: Final = "id"
 UTC_OFFSET: Final = "utc_offset_minutes"
 
@@ -59,7 +66,7 @@ class _Surroundings(NamedTuple):
 
 
 def query(
-    url: str, select: str, *, column: str = ID, key: str | None = None, settle_ms: Duration = 1_000
+    url: str, select: str, *, column: str = ID, key: str | None = None, settle_ms: Duration = SETTLE_MS
 ) -> QuerySource:
     """Create a source that polls for new rows and emits them as JSON objects.
 
@@ -69,7 +76,8 @@ def query(
         column: A column whose value never decreases from one new row to the next, such as a serial ID or a
             modification time.
         key: The column to use as the record key. Defaults to `column`.
-        settle_ms: The longest time that a transaction writing these rows may take, in milliseconds.
+        settle_ms: The longest time that a transaction writing these rows may take, in milliseconds. On
+            PostgreSQL, the source waits for longer ones too.
 
     Raises:
         ConfigError: `url` is invalid, `select` is empty, or a required package is not installed.
@@ -90,6 +98,8 @@ def query(
 class QuerySource:
     """A source that reads rows in the order of an incrementing column."""
 
+    topic_config = TABLE_TOPIC
+
     def __init__(self, database: Database, select: str, column: str, key: str, settle_ms: int) -> None:
         self._database = database
         self._select = select
@@ -108,6 +118,19 @@ class QuerySource:
                 end = reader.end()
                 if end is not None:
                     pause.wait(self._settle_ms)
+                polls = 0
+                while writers := reader.open_writers():
+                    polls += 1
+                    if polls == WRITER_POLLS_MAX:
+                        message = (
+                            f"new rows are not copied until the transaction of process {writers[0]} ends"
+                        )
+                        pitfalls.warn(
+                            "query-waits-for-transaction", f"query {self._select!r}", message, count=0
+                        )
+                    if polls >= WRITER_POLLS_MAX or IS_STOPPING.get()():
+                        yield [], reader.position()
+                    pause.wait(WRITER_POLL_MS)
                 is_idle = True
                 for records in reader.batches(end):
                     is_idle = False
@@ -125,6 +148,10 @@ class _Reader:
         self, database: Database, select: str, column: str, key: str, position: dict[str, Any]
     ) -> None:
         self._database = database
+        self._dialect = source_dialect(database)
+        self._dialect.check_exists()
+        self._types: dict[str, str | None] = {}
+        self._writers: dict[str, int | None] = {}
         self._name = column
         self._subject = f"query {select!r}"
         self._column = sa.column(column)
@@ -137,6 +164,8 @@ class _Reader:
         self._is_unique = column.lower() == ID
         self._is_statement = not is_table_name(select)
         """Whether the rows come from a statement, whose expressions may differ each time they are read."""
+        self._is_serial = False
+        """Whether the column is the primary key of a table."""
         is_computed = self._is_statement
         self._rejected_minutes: int | None = None
         """The server's UTC offset, if it is known to change the meaning of the position."""
@@ -148,6 +177,7 @@ class _Reader:
                 if inspector.has_table(table.name, table.schema):
                     keys = inspector.get_pk_constraint(table.name, table.schema)["constrained_columns"]
                     self._is_unique = keys == [column] if keys else self._is_unique
+                    self._is_serial = [name.lower() for name in keys] == [column.lower()]
                     is_computed = database.has_session_offset and (
                         table.name in inspector.get_view_names(table.schema)
                         or any(
@@ -218,7 +248,34 @@ class _Reader:
     def end(self) -> Any:
         """Return the column's maximum value, or `None` if no value is greater than the position."""
         with self._database.transaction() as connection:
-            return _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
+            end = _as_position(connection.scalar(self._query(sa.func.max(self._column), self._is_new())))
+            if end is not None or not self._types:
+                self._types = self._dialect.column_types(connection, self._from)
+            if end is not None:
+                self._writers = self._dialect.writers(connection, end, self._types.get(self._name))
+            elif type(self._after) is int and self._is_serial:
+                self._check_reuse(connection, self._after)
+            return end
+
+    def open_writers(self) -> list[int | None]:
+        """Return the process IDs of the transactions that may still add rows up to the last `end`."""
+        if self._writers:
+            with self._database.transaction() as connection:
+                still_open = self._dialect.open_transactions(connection)
+            self._writers = {name: pid for name, pid in self._writers.items() if name in still_open}
+        return list(self._writers.values())
+
+    def _check_reuse(self, connection: Any, after: int) -> None:
+        """Warn if the table's next ID may be one that the position has passed."""
+        highest = connection.scalar(self._query(sa.func.max(self._column)))
+        if type(highest) is int and highest < after:
+            last_id = self._dialect.last_id(connection, self._from, self._name)
+            if last_id is not None and last_id < after:
+                message = (
+                    f"the highest {self._name!r} is {highest}, but the position is {after}; new rows up to "
+                    "that value are not copied"
+                )
+                pitfalls.warn("query-ids-reused", self._subject, message, count=0)
 
     def batches(self, end: Any) -> Iterator[list[Record]]:
         """Yield the rows that were added at the position's value, then those up to and including `end`."""
@@ -288,14 +345,14 @@ class _Reader:
 
     def _unseen(self, pages: Iterator[list[_Row]], rows: list[_Row]) -> Iterator[list[Record]]:
         """Yield `rows` together with the rows in `pages` that have not been copied, and mark those as seen."""
-        is_new = self._seen.matcher()
+        is_new, headers = self._seen.matcher(), native_headers(self._types)
         for page in pages:
             rows += [row for row in page if is_new(row[1])]
             if rows:
-                yield [Record(key=key, value=value) for key, value in rows]
+                yield [Record(key=key, value=value, headers=headers) for key, value in rows]
                 rows = []
         if rows:
-            yield [Record(key=key, value=value) for key, value in rows]
+            yield [Record(key=key, value=value, headers=headers) for key, value in rows]
 
     def _encoded(self, names: list[str], rows: list[Any]) -> list[_Row]:
         if not rows:
@@ -303,7 +360,8 @@ class _Reader:
         _index_of(names, self._name)  # SQLite reads a quoted name that matches no column as a string
         key, encode = _index_of(names, self._key), ENCODER.encode
         names = [*map(str, names)]
-        return [(_as_key(row[key]), encode(dict(zip(names, row, strict=True)))) for row in rows]
+        correct_binary(self._types, names, rows)
+        return [(as_key(row[key]), encode(dict(zip(names, row, strict=True)))) for row in rows]
 
     def _query(self, what: Any, *conditions: Any) -> Any:
         return sa.select(what).select_from(self._from).where(*conditions)
@@ -329,7 +387,8 @@ def _index_of(names: list[str], name: str) -> int:
     return matches[-1]
 
 
-def _as_key(value: Any) -> bytes | None:
+def as_key(value: Any) -> bytes | None:
+    """Return a column's value as a plain record key."""
     if value is None:
         return None
     return value.encode() if isinstance(value, str) else ENCODER.encode(value).strip(b'"')

@@ -18,6 +18,7 @@ BUILT_IN: Final = {
     "QuerySource": "SQL query",
     "SearchSink": "search index",
     "SqlSink": "SQL database",
+    "TableSource": "SQL tables",
     "WebhookSink": "webhook",
 }
 """The description of each built-in source and sink, by class name."""

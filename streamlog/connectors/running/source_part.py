@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Any, Final, Protocol, cast
 
+from streamlog import pitfalls
 from streamlog.client.producing.failures import rejection_of
 from streamlog.connectors.running.positions import TOPIC, Position, Positions, wait_until_stable
 from streamlog.connectors.running.refusals import PRODUCE, TRANSFORMATION, Refusal, Refusals
@@ -31,6 +32,14 @@ PREFIX: Final = "connect-"
 REQUEST_BYTES_MIN: Final = 1 << 20
 REQUEST_BYTES_MAX: Final = 1 << 24
 """The range within which the producer of a `ReportsOversized` source adopts the topic's size limit."""
+TABLE_TOPIC: Final = {"retention.ms": "-1"}
+"""The `topic_config` of a source of table rows. Compaction would reject rows without keys, and remove history."""
+
+
+def create_topic(cluster: Cluster, name: str, source: object) -> None:
+    """Create a source's topic with its optional `topic_config`, unless the topic exists."""
+    if name not in cluster.topics:
+        cluster.create_topic(name, config=getattr(source, "topic_config", None), exist_ok=True)
 
 
 class ReportsOversized(Protocol):
@@ -78,7 +87,22 @@ class SourcePart:
         introduce = getattr(self._source, "introduce", None)
         if callable(introduce):  # the source needs a unique name for its external state
             introduce(self._name, self._cluster.topic(TOPIC).topic_id, self._topic)
+        if hasattr(self._source, "use_table_topics"):
+            self._source.use_table_topics(self._topic, self._open_table_topic)
         self._batches = iter(self._source(position))
+
+    def _open_table_topic(self, name: str) -> str:
+        """Create or check a topic that must keep all rows of a table, and return its ID."""
+        create_topic(self._cluster, name, self._source)
+        topic = self._cluster.topic(name)
+        config = topic.config
+        expires = "delete" in config.get("cleanup.policy", "") and config.get("retention.ms", "-1") != "-1"
+        if expires and "retention.ms" not in topic.config_overrides:
+            message = (
+                f"it holds the rows of a table, which expire after retention.ms={config['retention.ms']}"
+            )
+            pitfalls.warn("table-topic-expires", f"topic {name!r}", message, count=0)
+        return topic.topic_id
 
     def __enter__(self) -> Self:
         return self
@@ -204,8 +228,7 @@ class SourcePart:
         for record in records:
             by_topic.setdefault(record.topic, []).append(record)
         for topic, some in by_topic.items():
-            if topic not in self._cluster.topics:
-                self._cluster.create_topic(topic, exist_ok=True)
+            create_topic(self._cluster, topic, self._source)
             self._send_to(topic, some)
 
     def _send_to(self, topic: str, records: list[Record]) -> None:

@@ -19,6 +19,7 @@ from streamlog import pitfalls
 from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import query
 from streamlog.connectors.databases.sql_sink import sql
+from streamlog.connectors.databases.table_source import named_table, tables
 from streamlog.connectors.files.file_sink import file
 from streamlog.connectors.files.file_source import files
 from streamlog.connectors.files.parquet_sink import parquet
@@ -219,6 +220,10 @@ def add(worker: Worker, name: str, source: str | list[str], target: str, options
         factory = _factory(source if isinstance(source, str) else source[0], is_source=True)
         if factory is query and "tables" in options:
             factory = postgres  # change data capture
+        elif factory is query and "table" in options:
+            factory = tables
+        elif factory is query and options.keys() <= set(Options.__struct_fields__):
+            factory = named_table
         own, others = _split_options(name, factory, {"select": target_topic}, options)
         subject = factory(source, **own)
         worker.source(name, subject, to=target_topic, **others)

@@ -57,7 +57,9 @@ class Tables:
 
 @pytest.fixture(scope="module")
 def server() -> Iterator[Server]:
-    yield from servers(wal_level="logical", max_replication_slots=100, max_wal_senders=20)
+    yield from servers(
+        wal_level="logical", max_slot_wal_keep_size="10GB", max_replication_slots=100, max_wal_senders=20
+    )
 
 
 @pytest.fixture

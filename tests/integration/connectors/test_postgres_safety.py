@@ -37,7 +37,7 @@ AND backend_type IN ('client backend', 'walsender')
 
 @pytest.fixture
 def own_server() -> Iterator[Server]:
-    yield from servers(wal_level="logical")
+    yield from servers(wal_level="logical", max_slot_wal_keep_size="10GB")
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,271 @@
+"""Import whole tables, by comparing their rows with those that were copied before.
+
+    SELECT * --> rows with a new key or digest --> temporary file --> tombstones for missing keys, then those rows
+
+Keys, values and headers are those of change data capture. A row without a primary key is identified by its
+content and by the number of equal rows before it. No transaction stays open while a batch is delivered.
+
+The position has a field for each topic, and the digests of `imported_rows.py`. They are tied to the ID of the
+topic, so a deleted topic is filled again:
+
+    {"topic shop.Album": {"table": "Album", "id": TOPIC_ID}}
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from hashlib import blake2b
+from tempfile import SpooledTemporaryFile
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.connectors.databases.databases import Database
+from streamlog.connectors.databases.dialects import database_for
+from streamlog.connectors.databases.imported_rows import ImportedRows
+from streamlog.connectors.databases.postgres_changes import DELETED, READ, TABLE, UPDATED
+from streamlog.connectors.databases.query_source import (
+    ID,
+    ROWS_MAX,
+    SETTLE_MS,
+    SPOOL_BYTES_MAX,
+    QuerySource,
+    as_key,
+)
+from streamlog.connectors.databases.source_dialects import correct_binary, source_dialect
+from streamlog.connectors.databases.sql_types import sa
+from streamlog.connectors.databases.table_names import NameSource, resolve
+from streamlog.connectors.running.positions import TrackedPosition
+from streamlog.connectors.running.source_part import TABLE_TOPIC, Batch
+from streamlog.errors import ConfigError, ConnectorError
+from streamlog.errors.wording import closest, plural
+from streamlog.files.column_types import native_headers
+from streamlog.record import Headers, Record
+from streamlog.runtime import ThreadedRuntime
+from streamlog.values.numbers import ENCODER, with_finite_numbers
+
+ALL: Final = "*"
+PAUSE_MS: Final = 1_000
+PAUSE_FACTOR: Final = 9
+"""The tables are read again after `PAUSE_MS`, or after this multiple of the time that reading them took."""
+_BY_ID: Final = "by_id"
+
+_Change = tuple[bytes, int | None, bytes, bytes | None]
+"""A row's identity, digest, operation and value."""
+
+
+class _Table(NamedTuple):
+    clause: Any
+    keys: list[str]
+    types: dict[str, str | None]
+    headers: Headers
+
+
+def tables(url: str, table: str | Iterable[str] = ALL) -> TableSource:
+    """Create a source that imports tables, keyed by their primary keys, and later the rows that have changed.
+
+    Args:
+        url: A database URL, as for `sql`.
+        table: A table or view, which is written to the connector's topic. With a list of names, or `"*"` for
+            all tables, each gets its own topic: `to="shop"` writes the table `orders` to `shop.orders`.
+
+    Raises:
+        ConfigError: `url` or `table` is invalid, or a required package is not installed.
+    """
+    names = list(table) if isinstance(table, Iterable) and not isinstance(table, str) else [table]
+    if not names or not all(isinstance(name, str) and name for name in names):
+        raise ConfigError(
+            f"table={table!r:.80}; allowed: a table name, a list of names, or '*'", option="table"
+        )
+    return TableSource(database_for(url), names, table == ALL or not isinstance(table, str))
+
+
+def named_table(url: str, select: str) -> TableSource:
+    """Create the source for an endpoint without options, which polls a table by its `id` column if it has one."""
+    return TableSource(database_for(url), [select], names_topics=False, prefers_id=True)
+
+
+class TableSource:
+    """A source that reads tables repeatedly and emits the differences."""
+
+    topic_config = TABLE_TOPIC
+    has_own_schedule = True
+
+    def __init__(
+        self, database: Database, names: list[str], names_topics: bool, prefers_id: bool = False
+    ) -> None:
+        self.names_topics = names_topics
+        self._database, self._dialect = database, source_dialect(database)
+        self._names, self._prefers_id = names, prefers_id
+        self._topic = ""
+        self._open_topic: Callable[[str], str] = str
+        self._by_id = QuerySource(database, names[0], ID, ID, SETTLE_MS)  # also configures the connections
+
+    def use_table_topics(self, topic: str, open_topic: Callable[[str], str]) -> None:
+        """Set the connector's topic, and the function that prepares a topic and returns its ID."""
+        self._topic, self._open_topic = topic, open_topic
+
+    def tables_by_topic(self, topic: str) -> dict[str, str]:
+        """Return the table for each destination topic, given the connector's topic."""
+        self._dialect.check_exists()
+        names = self._names
+        if not self.names_topics:
+            return {topic: names[0]}
+        if names == [ALL]:
+            with self._database.transaction() as connection:
+                names = self._dialect.table_names(connection)
+            self._database.close()
+            if not names:
+                raise ConnectorError("the database has no tables in its default schema")
+        topics: dict[str, str] = {}
+        for name in names:
+            own = f"{topic}.{re.sub(r'[^a-zA-Z0-9._-]', '_', name)}"
+            if not name.isascii():  # otherwise all names of one length could be equal
+                own += f"-{blake2b(name.encode(), digest_size=3).hexdigest()}"
+            if topics.setdefault(own, name) != name:
+                raise ConnectorError(
+                    f"tables {topics[own]!r} and {name!r} would both be written to the topic {own!r}; import "
+                    "them separately"
+                )
+        return topics
+
+    def __call__(self, stored: dict[str, Any] | None) -> Iterator[Batch]:
+        """Yield batches indefinitely, resuming after the stored position."""
+        position, now_ms = TrackedPosition(stored or {}), ThreadedRuntime().clock.monotonic_ms
+        try:
+            self._dialect.check_exists()
+            if self._polls_id(position):
+                yield from self._by_id(stored)
+            while True:
+                began_ms = now_ms()
+                for topic, name in self.tables_by_topic(self._topic).items():
+                    yield from self._copy(self._table(name), topic, position)
+                next_ms = now_ms() + max(PAUSE_MS, PAUSE_FACTOR * (now_ms() - began_ms))
+                yield [], position
+                while now_ms() < next_ms:
+                    yield [], position
+        finally:
+            self._database.close()
+
+    def _polls_id(self, position: TrackedPosition) -> bool:
+        """Return whether to poll for higher IDs.
+
+        A primary key `id` that is not a number need not increase. Its rows are compared instead, and the position
+        is marked so that the records remain those of polling: plain keys, and no tombstones.
+        """
+        if "after" in position and not self._prefers_id:
+            raise ConnectorError(
+                f"topic {self._topic!r} was filled by polling a column; delete it or use another"
+            )
+        if position or not self._prefers_id:
+            return "after" in position
+        table = self._table(self._names[0])
+        column = next((name for name in table.types if name.lower() == ID), None)
+        if table.keys == [column] and table.types[table.keys[0]] in (None, "binary"):
+            position[_BY_ID] = True
+            return False
+        return column is not None and (column not in table.keys or len(table.keys) == 1)
+
+    def _table(self, given: str) -> _Table:
+        database = self._database
+        with database.transaction() as connection:
+            schema, name = resolve(database, connection, given, NameSource.OPTION)
+            inspector = sa.inspect(connection)
+            known = inspector.get_table_names(schema)
+            if not inspector.has_table(name, schema):
+                near = closest(name, known)
+                hint = (
+                    f"did you mean {near!r}?" if near else f"available tables: {', '.join(known) or 'none'}."
+                )
+                usage = " Choose with --table NAME or --all-tables" if self._prefers_id else ""
+                raise ConnectorError(f"no such table: {given}; {hint}{usage}")
+            if name not in known and not database.is_case_sensitive:
+                name = next((other for other in known if other.lower() == name.lower()), name)
+            clause = sa.table(sa.quoted_name(name, True), schema=schema)
+            keys = inspector.get_pk_constraint(name, schema)["constrained_columns"]
+            types = self._dialect.column_types(connection, clause)
+            origin = ("__schema", (schema or inspector.default_schema_name).encode()), (TABLE, name.encode())
+            return _Table(clause, keys, types, origin)
+
+    def _imported(self, table: _Table, topic: str, position: TrackedPosition) -> ImportedRows:
+        """Return the rows that a topic has, and assign the topic to the table."""
+        field, now = f"topic {topic}", {"table": str(table.clause.fullname), "id": self._open_topic(topic)}
+        before = position.get(field, now)
+        if before["id"] != now["id"]:
+            ImportedRows(position, before["id"]).clear()
+        elif before != now:
+            raise ConnectorError(
+                f"topic {topic!r} holds the table {before['table']!r}; import {now['table']!r} into another topic"
+            )
+        position[field] = now
+        position.changed.add(field)
+        return ImportedRows(position, now["id"])
+
+    def _copy(self, table: _Table, topic: str, position: TrackedPosition) -> Iterator[Batch]:
+        """Yield the changes of one table. Deletions come first, because a new row may reuse a unique value."""
+        imported, is_by_id = self._imported(table, topic, position), _BY_ID in position
+        missing = imported.digests()
+
+        def batch(changes: list[_Change]) -> Batch:
+            types = native_headers(table.types)
+            headers = {
+                operation: types if is_by_id else (("__op", operation), *table.headers, *types)
+                for operation in (READ, UPDATED, DELETED)
+            }
+            imported.update(change[:2] for change in changes)
+            return [
+                Record(topic=topic, key=key if table.keys else None, value=value, headers=headers[operation])
+                for key, _, operation, value in changes
+            ], position
+
+        with SpooledTemporaryFile(SPOOL_BYTES_MAX) as spool:
+            pages = self._changes(table, missing, is_by_id)
+            sizes = [spool.write(msgspec.msgpack.encode(page)) for page in pages if page]
+            deleted = [key for key in missing if key[:1] == b"{"] if table.keys and not is_by_id else []
+            if (count := len(missing) - len(deleted)) and not is_by_id:
+                message = f"it keeps {plural(count, 'row')} that the table {table.clause.name} no longer has"
+                pitfalls.warn("import-keeps-old-rows", f"topic {topic!r}", message, count=0)
+            for start in range(0, len(deleted), ROWS_MAX):
+                yield batch([(key, None, DELETED, None) for key in deleted[start : start + ROWS_MAX]])
+            spool.seek(0)
+            for size in sizes:
+                yield batch(msgspec.msgpack.decode(spool.read(size), type=list[_Change]))
+
+    def _changes(self, table: _Table, missing: dict[bytes, int], is_by_id: bool) -> Iterator[list[_Change]]:
+        """Yield the new and changed rows in pages, and remove the key of every row from `missing`."""
+        order = [sa.column(sa.quoted_name(name, True)) for name in table.keys]
+        select = sa.select(sa.text("*")).select_from(table.clause).order_by(*order)
+        counts: Counter[int] = Counter()
+        previous = None
+        with (
+            self._database.transaction() as connection,
+            connection.execute(select, execution_options={"yield_per": ROWS_MAX}) as result,
+        ):
+            names = [*map(str, result.keys())]
+            for page in result.partitions():
+                changes: list[_Change] = []
+                correct_binary(table.types, names, page)
+                for values in page:
+                    row = dict(zip(names, values, strict=True))
+                    value = ENCODER.encode(row)
+                    if value.count(b"null") > values.count(None):
+                        value = ENCODER.encode(with_finite_numbers(row))
+                    digest = int.from_bytes(blake2b(value, digest_size=8).digest(), "big")
+                    if not table.keys:
+                        counts[digest] += 1
+                        key = b"%x %d" % (digest, counts[digest])
+                    elif is_by_id:
+                        key = as_key(row[table.keys[0]]) or b""
+                    else:
+                        key = ENCODER.encode({name: row[name] for name in table.keys})
+                    if key == previous:  # SQLite allows NULL in a primary key
+                        raise ConnectorError(
+                            f"table {table.clause.name} has several rows with the key {key.decode()}"
+                        )
+                    previous, before = key, missing.pop(key, None)
+                    if before != digest:
+                        changes.append((key, digest, READ if before is None else UPDATED, value))
+                yield changes
