@@ -1,15 +1,16 @@
-/* Read stored batches directly into a list of records, without creating batch objects.
+/* Read stored batches directly into a list of records or into columns, without creating batch objects.
 
        cursor --header, CRC and columns, read in place--> list[Record] --next batch--> ...
 
    This is the fast path of `storage/records.py`, for the uncompressed columnar batches that in-process
-   producers write. The py-lmdb cursor is used through its Python methods. The memory that it returns is valid
-   until its transaction ends. */
+   producers write. It skips transaction markers and aborted batches. The py-lmdb cursor is used through its
+   Python methods. The memory that it returns is valid until its transaction ends. */
 #include "speedups.h"
 
 enum { KEY_BYTES = 12, BATCH_START = 8 }; /* storage/keys.py */
+enum { MAGIC_V2 = 2, CONTROL = 0x20 };    /* format/batch_header.py */
 enum { SMALL_BYTES_MAX = 4096 };
-enum { UNVERIFIED_MAX = 64 };
+enum { UNVERIFIED_MAX = 64, COLUMN_RECORDS_MAX = 64 };
 
 static PyObject *large_crc32c; /* google_crc32c.value, or NULL if it is unsuitable: see `find_large_crc32c` */
 static PyObject *name_key, *name_next, *name_prev, *name_set_range, *name_iternext;
@@ -86,10 +87,19 @@ static int64_t stored_offset(const LogRead *read) {
     return found < 0 ? -1 : found; /* checkpoint keys have the highest bit set */
 }
 
+/* Discard the records that `read->now` does not count. Returns -1 on error. */
+static int discard_uncounted(LogRead *read) {
+    for (int index = 0; index < 3; index++) {
+        PyObject *column = read->columns[index];
+        if (column != NULL && column != Py_None && PyList_SetSlice(column, read->now.records, PY_SSIZE_T_MAX, NULL) < 0) return -1;
+    }
+    return PyList_SetSlice(read->records, read->now.records, PY_SSIZE_T_MAX, NULL);
+}
+
 /* Discard the records whose offsets have not been checked against the LMDB keys. Returns -1 on error. */
 static int discard_unverified(LogRead *read) {
     read->now = read->verified;
-    return PyList_SetSlice(read->records, read->now.records, PY_SSIZE_T_MAX, NULL);
+    return discard_uncounted(read);
 }
 
 /* Check the offsets read so far against the LMDB key. Returns 1 if they match, 0 after discarding the
@@ -114,7 +124,7 @@ static int has_valid_crc(Reader batch) {
     return found < 0 ? -1 : found == (int64_t)big_endian(batch.at + CRC_START - 4, 4);
 }
 
-/* Parse the header. Returns 0 if this is not an uncompressed columnar data batch. */
+/* Parse the header. Returns 0 if this is neither an uncompressed columnar data batch nor a marker. */
 static int read_header(Reader batch, Decoded *found) {
     if (batch.at > batch.end || left(&batch) <= HEADER_BYTES) return 0;
     uint64_t attributes = big_endian(batch.at + 21, 2), last_delta = big_endian(batch.at + 23, 4), count = big_endian(batch.at + 57, 4);
@@ -123,18 +133,66 @@ static int read_header(Reader batch, Decoded *found) {
     found->base_offset = (int64_t)big_endian(batch.at, 8);
     found->last_offset_delta = (int64_t)last_delta;
     found->count = (Py_ssize_t)count;
-    return batch.at[16] == MAGIC_COLUMNAR && !(attributes & ~(uint64_t)(LOG_APPEND_TIME | TRANSACTIONAL))
+    return batch.at[16] == (attributes & CONTROL ? MAGIC_V2 : MAGIC_COLUMNAR) && !(attributes & ~(uint64_t)(LOG_APPEND_TIME | TRANSACTIONAL | CONTROL))
            && big_endian(batch.at + 8, 4) == left(&batch) - LENGTH_END && count && count <= last_delta + 1 && last_delta <= INT32_MAX
            && found->base_offset >= 0 && found->base_offset <= INT64_MAX - INT32_MAX;
 }
 
 typedef enum { TAKEN, AT_END, FALLBACK, FAILED } Outcome;
 
-static int add_single_record(LogRead *read, Reader body, const Decoded *batch) {
-    PyObject *record = single_record(body, batch);
-    int is_added = record != NULL && PyList_Append(read->records, record) == 0;
-    Py_XDECREF(record);
+/* Append an item and release it. Returns 0 if it is NULL, or on error. */
+static inline int append_new(PyObject *list, PyObject *item) {
+    int is_added = item != NULL && PyList_Append(list, item) == 0;
+    Py_XDECREF(item);
     return is_added;
+}
+
+/* Like `add_columnar_records`, for columns. If it returns 0, it may have added some of the records. */
+static int add_columns(LogRead *read, Reader body, const Decoded *batch) {
+    Encoded found;
+    if (!find_columns(body, batch->count, &found) || found.first_offset < 0 || found.first_offset > batch->last_offset_delta - batch->count + 1)
+        return 0;
+    PyObject *times = read->columns[0], *keys = read->columns[1], *values = read->columns[2];
+    for (Py_ssize_t index = 0; index < batch->count; index++) {
+        if (found.has_times) take_int(&found.times, &found.time);
+        if (found.has_keys) take_bytes(&found.keys, &found.key, &found.key_size);
+        if (found.has_values) take_bytes(&found.values, &found.value, &found.value_size);
+        int64_t time, offset = batch->base_offset + found.first_offset + index;
+        if (offset < read->start_offset) continue;
+        if (__builtin_add_overflow(batch->timestamp, batch->has_append_time ? 0 : found.time, &time)
+            || !append_new(read->records, PyLong_FromLongLong(offset))
+            || (times != Py_None && !append_new(times, PyLong_FromLongLong(time)))
+            || (keys != Py_None && !append_new(keys, bytes_or_none(found.key, found.key_size)))
+            || (values != Py_None && !append_new(values, bytes_or_none(found.value, found.value_size))))
+            return 0;
+    }
+    return 1;
+}
+
+/* Return whether a producer's batch is in an aborted transaction, like `Reading.is_hidden`, or -1 on error. */
+static int is_aborted(PyObject *aborted, int64_t producer_id, int64_t last_offset) {
+    PyObject *key = PyLong_FromLongLong(producer_id), *bounds = key == NULL ? NULL : PyDict_GetItemWithError(aborted, key);
+    Py_XDECREF(key);
+    Py_ssize_t low = 0, high = bounds == NULL ? 0 : PyList_Size(bounds);
+    while (low < high) {
+        Py_ssize_t middle = (low + high) / 2;
+        if (PyLong_AsLongLong(PyList_GET_ITEM(bounds, middle)) <= last_offset) low = middle + 1;
+        else high = middle;
+    }
+    return PyErr_Occurred() ? -1 : (int)(low % 2);
+}
+
+/* Add the visible records of a validated batch. Returns 0 to fall back to Python, or on error. */
+static int add_batch(LogRead *read, Reader in, const Decoded *batch, int is_single) {
+    int attributes = in.at[22];
+    if (attributes & CONTROL) return 1;
+    if (attributes & TRANSACTIONAL && read->aborted != NULL) {
+        int is_hidden = is_aborted(read->aborted, (int64_t)big_endian(in.at + 43, 8), batch->base_offset + batch->last_offset_delta);
+        if (is_hidden) return is_hidden > 0;
+    }
+    in.at += HEADER_BYTES;
+    if (read->columns[0] != NULL) return add_columns(read, in, batch);
+    return is_single ? append_new(read->records, single_record(in, batch)) : add_columnar_records(&read->records, in, batch, read->start_offset);
 }
 
 /* Decode the records of the batch at the cursor. */
@@ -152,11 +210,11 @@ static Outcome take_batch(LogRead *read, Reader in) {
         if (stored != batch.base_offset + batch.last_offset_delta) is_supported = 0;
     }
     if ((read->has_records || read->now.batches) && read->now.size_bytes + size_bytes > read->bytes_max) return AT_END;
+    /* Python decodes the columns of a large batch without creating an object for each offset. */
+    if (read->columns[0] != NULL && batch.count > COLUMN_RECORDS_MAX) return FALLBACK;
     int is_ok = is_supported && read->checks_crcs ? has_valid_crc(in) : is_supported;
     if (is_ok != 1) return is_ok ? FAILED : FALLBACK;
-    in.at += HEADER_BYTES;
-    if (!(is_single ? add_single_record(read, in, &batch) : add_columnar_records(&read->records, in, &batch, read->start_offset)))
-        return PyErr_Occurred() ? FAILED : FALLBACK;
+    if (!add_batch(read, in, &batch, is_single)) return PyErr_Occurred() || discard_uncounted(read) < 0 ? FAILED : FALLBACK;
     read->now.records = PyList_GET_SIZE(read->records);
     read->now.batches++;
     read->now.size_bytes += size_bytes;
@@ -222,17 +280,21 @@ int read_log(LogRead *read, int64_t next_offset) {
 }
 
 PyDoc_STRVAR(read_batches_doc,
-             "read_batches(cursor, log_id, topic, partition, start_offset, next_offset, end_offset, bytes_max, has_records, check_crcs)\n"
+             "read_batches(cursor, log_id, topic, partition, start_offset, next_offset, end_offset, bytes_max, has_records, check_crcs,\n"
+             "             aborted, timestamps=, keys=, values=)\n"
              "    -> (is_complete, batches, (records, next_offset | None, size_bytes))\n\n"
              "Read stored batches; see `records.read_records`. Reading stops before the first batch that needs the\n"
              "Python fallback, and `is_complete` is then False. `has_records` means that other batches were read\n"
-             "earlier, so the first one must also fit in `bytes_max`.");
+             "earlier, so the first one must also fit in `bytes_max`. If the three columns are given, each an empty\n"
+             "list or None, they receive the records' fields, and offsets are returned in place of records.");
 
 static PyObject *read_batches(PyObject *module, PyObject *const *args, Py_ssize_t nargs) {
     (void)module;
-    if (nargs != 10) return PyErr_Format(PyExc_TypeError, "read_batches() takes 10 arguments");
+    if (nargs != 11 && nargs != 14) return PyErr_Format(PyExc_TypeError, "read_batches() takes 11 or 14 arguments");
     LogRead read = {args[0], args[2], args[3], PyLong_AsUnsignedLongLong(args[1]), PyLong_AsLongLong(args[4]), PyLong_AsLongLong(args[6]),
                     PyLong_AsLongLong(args[7]), PY_SSIZE_T_MAX, args[8] == Py_True, args[9] == Py_True};
+    read.aborted = args[10] == Py_None ? NULL : args[10];
+    for (int index = 11; index < nargs; index++) read.columns[index - 11] = args[index];
     int64_t next_offset = PyLong_AsLongLong(args[5]);
     int is_complete = PyErr_Occurred() ? -1 : read_log(&read, next_offset);
     if (is_complete < 0) return NULL;

@@ -154,13 +154,17 @@ PyObject *single_record(Reader body, const Decoded *batch) {
     return (PyObject *)record;
 }
 
-/* Move a list's elements to a new list with `more` unfilled slots, leaving the old list empty. */
+/* Return a new reference to a list with these elements and `more` unfilled slots. If `list` has no space for them,
+   its elements move to a new list with spare capacity, so that many small batches take linear time. */
 static PyObject *with_capacity(PyObject *list, Py_ssize_t more) {
     Py_ssize_t count = PyList_GET_SIZE(list);
-    PyObject *longer = PyList_New(count + more);
-    if (longer == NULL || !count) return longer;
-    memcpy(((PyListObject *)longer)->ob_item, ((PyListObject *)list)->ob_item, (size_t)count * sizeof(PyObject *));
+    PyObject *longer = count + more <= ((PyListObject *)list)->allocated ? Py_NewRef(list) : PyList_New(count + more + count / 4);
+    if (longer == NULL) return NULL;
+    PyObject **items = ((PyListObject *)longer)->ob_item;
+    if (longer == list) memset(items + count, 0, (size_t)more * sizeof(PyObject *));
+    else if (count) memcpy(items, ((PyListObject *)list)->ob_item, (size_t)count * sizeof(PyObject *));
     Py_SET_SIZE(list, 0);
+    Py_SET_SIZE(longer, count + more);
     return longer;
 }
 

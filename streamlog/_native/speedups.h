@@ -492,6 +492,10 @@ typedef struct {
        single-record batches only every 64th key is checked: offsets increase, so if the offset has advanced
        by 64, the ones in between are consecutive too. */
     Progress verified;
+    PyObject *aborted; /* `Reading.aborted`, or NULL if no transaction is skipped */
+    /* To read columns, the lists of timestamps, keys and values, each None unless it is requested. `records`
+       then receives the offsets. */
+    PyObject *columns[3];
 } LogRead;
 
 /* Read the records of the batches from `next_offset` onward. Returns 1 if the read is complete, 0 if it

@@ -2,13 +2,13 @@
 
     stored batches --decode the requested columns--> parts --join--> Columns
 
-A run of single-record batches becomes one part. The scan and its guarantees are those of `storage.records`.
+A run of small batches becomes one part. The scan and its guarantees are those of `storage.records`.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from streamlog.columns import Columns, columns_of, joined, wants_values
 from streamlog.errors import CorruptRecordError
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
     from streamlog.columns import Fields
     from streamlog.storage.cleaned_transactions import AbortedTransaction
+    from streamlog.storage.env_transactions import Cursor
     from streamlog.storage.log import Reader
 
 
@@ -96,6 +97,19 @@ class _ColumnReading(Reading):
         if columns:
             self.parts.append(columns)
         return is_small and len(columns) == 1
+
+    def add_natively(self, cursor: Cursor) -> bool:
+        fields = self.fields
+        timestamps: list[Any] | None = [] if "timestamp" in fields else None
+        keys: list[Any] | None = [] if "key" in fields else None
+        values: list[Any] | None = [] if wants_values(fields) else None
+        is_finished, found = self.read_natively(cursor, timestamps, keys, values)
+        if found:
+            span = range(found[0], found[-1] + 1)
+            offsets = span if len(span) == len(found) else found
+            headers = [()] * len(found) if "headers" in fields else None
+            self.parts.append(Columns(self.topic, self.partition, offsets, timestamps, keys, values, headers))
+        return is_finished
 
     def add_run(self, values: list[memoryview], sizes: list[int]) -> bool:
         run = single_columns_of(values, sizes, self.next_offset, self.check_crcs, BATCH_START)

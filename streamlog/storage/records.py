@@ -14,14 +14,15 @@ again one batch at a time, and the next attempt is delayed with exponential back
 speed of a read, never its result.
 
 If the C extension is available, it reads batches of any size until it reaches one that its fast path cannot
-decode. The Python code continues from there.
+decode. The Python code continues from there, and tries the extension again with the same backoff.
 
-`Reading` implements the scan. Its subclasses, here and in `storage.columns`, build the result in `add` and
-`add_run`.
+`Reading` implements the scan. Its subclasses, here and in `storage.columns`, build the result in `add`,
+`add_run` and `add_natively`.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from itertools import accumulate, islice
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
@@ -43,13 +44,14 @@ if TYPE_CHECKING:
 _ATTRIBUTES_LOW: Final = BATCH_START + 22
 _CONTROL: Final = 0x20
 _TRANSACTIONAL: Final = 0x10
-_NO_RUNS: Final = 1 << 62
 SINGLE_BYTES_MAX: Final = 4096
 """Smaller batches are tried on the single-record fast path, which costs half as much."""
 SINGLE_BATCHES_MIN: Final = 16
 """The initial number of consecutive single-record batches after which a read switches to runs."""
 RUN_RECORDS_WORTHWHILE: Final = 128
 """If runs end after fewer records than this, the threshold for switching to them again is quadrupled."""
+NATIVE_BATCHES_WORTHWHILE: Final = 4
+"""If the C extension has read this many batches, it is tried again right after the batch that stopped it."""
 RUN_RECORDS_MIN: Final = 24
 """The minimum length of a run. A shorter one is no faster than reading its batches individually."""
 STEP_RECORDS: Final = 32
@@ -74,32 +76,11 @@ def read_records(
     """Read the records in [start_offset, end_offset), from batches totaling at most `bytes_max`.
 
     The first batch is read even if it is larger. Records of the `aborted` transactions are skipped; the list
-    must include all that overlap the range.
+    must include all that overlap the range, in marker order.
 
     Raises CorruptRecordError, with `log_id` and `last_offset`, if the first batch is corrupt.
     """
-    found: Found | None = None
-    if speedups is not None and not aborted:
-        try:
-            is_finished, batches, found = speedups.read_batches(
-                snapshot.transaction.cursor(),
-                log_id,
-                topic,
-                partition,
-                start_offset,
-                start_offset,
-                end_offset,
-                bytes_max,
-                False,
-                check_crcs,
-            )
-        except EngineError as error:
-            raise snapshot.environment.named(error) from error
-        if is_finished:
-            return found  # type: ignore[no-any-return]
     reading = _RecordReading(log_id, topic, partition, start_offset, end_offset, bytes_max, check_crcs)
-    if found is not None:
-        reading.add_all(batches, found)
     reading.read(snapshot, aborted)
     return reading.records, reading.next_offset if reading.batches else None, reading.size_bytes
 
@@ -132,7 +113,8 @@ class Reading:
         self.batches = self.size_bytes = 0
         self.singles_min = SINGLE_BATCHES_MIN
         self.run_max = RUN_RECORDS
-        self.aborted: dict[int, list[AbortedTransaction]] = {}
+        self.aborted: dict[int, list[int]] = {}
+        """For each producer, the offsets at which its aborted transactions alternately begin and end."""
 
     def add(self, value: memoryview, last_offset: int, size_bytes: int) -> bool:
         """Add a stored batch's records, and return whether it had just one. Raises if it is corrupt."""
@@ -142,35 +124,69 @@ class Reading:
         """Add a run of single-record batches. If any does not qualify, add nothing and return False."""
         raise NotImplementedError
 
+    def add_natively(self, cursor: Cursor) -> bool:
+        """Add the result of `read_natively`, and return whether the read is finished."""
+        raise NotImplementedError
+
     def read(self, snapshot: Reader, aborted: Sequence[AbortedTransaction]) -> None:
-        """Read the range, skipping the `aborted` transactions, which must include all that overlap it."""
-        if aborted:
-            self.hide(aborted)
+        """Read the range, skipping the `aborted` transactions: all that overlap it, in marker order."""
+        for producer_id, first_offset, last_offset in aborted:
+            self.aborted.setdefault(producer_id, []).extend((first_offset, last_offset + 1))
         try:
             cursor = snapshot.transaction.cursor()
-            while self.one_by_one(cursor) and self.in_runs(cursor):
-                pass
+            if speedups is None or not self.add_natively(cursor):
+                self._alternate(cursor)
         except EngineError as error:
             raise snapshot.environment.named(error) from error
 
-    def hide(self, aborted: Sequence[AbortedTransaction]) -> None:
-        """Skip the records of these transactions. This disables runs."""
-        for transaction in aborted:
-            self.aborted.setdefault(transaction.producer_id, []).append(transaction)
-        self.singles_min = _NO_RUNS
+    def _alternate(self, cursor: Cursor) -> None:
+        """Read batches individually, and return to the C extension or to runs whenever that looks promising."""
+        while self.one_by_one(cursor):
+            before = self.batches
+            if speedups is not None and self.add_natively(cursor):
+                return
+            if self.batches - before >= NATIVE_BATCHES_WORTHWHILE:
+                self.singles_min = 1
+            elif self.aborted:  # a run cannot skip records
+                self.singles_min *= 4
+            elif not self.in_runs(cursor):
+                return
 
-    def is_hidden(self, value: memoryview) -> bool:
+    def read_natively(self, cursor: Cursor, *columns: list[Any] | None) -> tuple[bool, list[Any]]:
+        """Read as far as the C extension can. Return whether the read is finished, and the records.
+
+        If lists for the timestamps, keys and values are given, fill them and return the offsets instead.
+        """
+        assert speedups is not None
+        is_finished, batches, (found, next_offset, size_bytes) = speedups.read_batches(
+            cursor,
+            self.log_id,
+            self.topic,
+            self.partition,
+            self.start_offset,
+            self.next_offset,
+            self.end_offset,
+            self.bytes_max - self.size_bytes,
+            self.batches > 0,
+            self.check_crcs,
+            self.aborted or None,
+            *columns,
+        )
+        if batches:
+            self.next_offset = next_offset
+            self.batches += batches
+            self.size_bytes += size_bytes
+        return is_finished, found
+
+    def is_hidden(self, value: memoryview, last_offset: int) -> bool:
         """Return whether a stored batch belongs to an aborted transaction."""
         if (
             len(value) <= _ATTRIBUTES_LOW
             or value[_ATTRIBUTES_LOW] & (_TRANSACTIONAL | _CONTROL) != _TRANSACTIONAL
         ):
             return False
-        header = parse_header(value, BATCH_START)
-        return any(
-            transaction.first_offset <= header.base_offset and header.last_offset <= transaction.last_offset
-            for transaction in self.aborted.get(header.producer_id, ())
-        )
+        bounds = self.aborted.get(parse_header(value, BATCH_START).producer_id, ())
+        return bisect_right(bounds, last_offset) % 2 == 1
 
     def one_by_one(self, cursor: Cursor) -> bool:
         """Read batches individually from `next_offset`. Return True to switch to runs, False when done.
@@ -192,14 +208,8 @@ class Reading:
             if batches and size_bytes + size > bytes_max:
                 break
             try:
-                if self.aborted and self.is_hidden(value):
-                    next_offset = found_offset + 1
-                    batches += 1
-                    size_bytes += size
-                    if size_bytes >= bytes_max:
-                        break
-                    continue
-                left = left - 1 if self.add(value, found_offset, size) else self.singles_min
+                is_hidden = self.aborted and self.is_hidden(value, found_offset)
+                is_single = not is_hidden and self.add(value, found_offset, size)
             except (CorruptRecordError, InvalidRecordError, UnsupportedCompressionTypeError) as error:
                 if batches:
                     break
@@ -211,6 +221,7 @@ class Reading:
             size_bytes += size
             if size_bytes >= bytes_max:
                 break
+            left = left - 1 if is_single or speedups is not None else self.singles_min
             if left <= 0 and end_offset - next_offset >= RUN_RECORDS_MIN:
                 is_run = True
                 break
@@ -228,8 +239,6 @@ class Reading:
             size_bytes = sum(sizes) - BATCH_START * len(sizes)
             is_full = size_bytes >= bytes_left
             if size_bytes > bytes_left:
-                from bisect import bisect_right
-
                 ends = list(accumulate([size - BATCH_START for size in sizes]))
                 fitting = bisect_right(ends, bytes_left)
                 values, sizes, size_bytes = values[:fitting], sizes[:fitting], ends[fitting - 1]
@@ -290,10 +299,7 @@ class _RecordReading(Reading):
                 self.records.append(single)
                 return True
         decoded = self._decode(value, last_offset)
-        if self.records:
-            self.records += decoded
-        else:
-            self.records = decoded
+        self._extend(decoded)
         return is_small and len(decoded) == 1
 
     def _decode(self, value: memoryview, last_offset: int) -> list[Record]:
@@ -311,34 +317,16 @@ class _RecordReading(Reading):
             parse_batch(value, position=BATCH_START)  # a flipped bit must not turn data into a marker
         return []
 
-    def in_runs(self, cursor: Cursor) -> bool:
-        """Read runs, using the C extension if it is available. It also decodes multi-record batches."""
-        if speedups is None:
-            return super().in_runs(cursor)
-        is_finished, batches, found = speedups.read_batches(
-            cursor,
-            self.log_id,
-            self.topic,
-            self.partition,
-            self.start_offset,
-            self.next_offset,
-            self.end_offset,
-            self.bytes_max - self.size_bytes,
-            True,
-            self.check_crcs,
-        )
-        self.add_all(batches, found)
-        self.singles_min = SINGLE_BATCHES_MIN if batches >= RUN_RECORDS_WORTHWHILE else 4 * self.singles_min
-        return not is_finished
+    def add_natively(self, cursor: Cursor) -> bool:
+        is_finished, records = self.read_natively(cursor)
+        self._extend(records)
+        return is_finished
 
-    def add_all(self, batches: int, found: Found) -> None:
-        """Add the results of a read by the C extension."""
-        records, next_offset, size_bytes = found
-        if next_offset is not None:
-            self.next_offset = next_offset
+    def _extend(self, records: list[Record]) -> None:
+        if self.records:
             self.records += records
-            self.batches += batches
-            self.size_bytes += size_bytes
+        else:
+            self.records = records
 
     def add_run(self, values: list[memoryview], sizes: list[int]) -> bool:
         records = single_records_of(
