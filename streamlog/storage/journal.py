@@ -27,6 +27,7 @@ from __future__ import annotations
 
 import errno
 import os
+from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
@@ -115,6 +116,7 @@ class Journal:
         *(
             "_checkpoint",
             "_checkpoint_lock",
+            "_clock",
             "_count",
             "_deferred",
             "_deferred_before",
@@ -125,8 +127,10 @@ class Journal:
             "_service",
             "_start",
             "_stores",
+            "_syncs_us",
         ),
         *(
+            "commit_sync_us",
             "commits_left",
             "descriptor",
             "entry_bytes_max",
@@ -157,6 +161,10 @@ class Journal:
         """The number of commits before `_prepare` must run again."""
         self.last_writer = self.writer_streak = 0
         """The last thread that tried the C fast path, and how often in a row (see `_native/journal.c`)."""
+        self._clock = runtime.clock
+        self._syncs_us: deque[int] = deque(maxlen=4)
+        self.commit_sync_us = 0
+        """The shortest of the latest syncs that commits waited for. The C fast path does not time its syncs."""
         self._id = journal_id
         self.steady_number = state.number
         """The latest steady state that is on disk."""
@@ -531,8 +539,12 @@ class Journal:
 
     def _sync(self) -> None:
         self._check_usable()
+        begun_ns = self._clock.monotonic_ns()
         self._sync_file(self.descriptor)
         self.is_synced = True
+        if self.syncs_commits:
+            self._syncs_us.append((self._clock.monotonic_ns() - begun_ns) // 1_000)
+            self.commit_sync_us = min(self._syncs_us)
         self._deferred_before, self._deferred = self._deferred, 0
 
     def _defer_sync(self) -> None:

@@ -8,6 +8,6 @@ its writes to the host over a link.
 | `frames`, `terms` | the messages, and the options on which all processes must agree |
 | `transport`, `sockets`, `memory` | connections: a Unix socket, or queues in a simulation |
 | `server`, `handlers` | the thread on the socket, and requests that are relayed to other processes |
-| `host`, `routing`, `calls`, `host_watches`, `departures` | the owner's side |
+| `host`, `routing`, `commit_delay`, `calls`, `host_watches`, `departures` | the owner's side |
 | `guest`, `link`, `guest_groups`, `guest_transactions`, `guest_watches` | a guest's side |
 """

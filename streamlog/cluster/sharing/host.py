@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from streamlog.broker.requests import api
 from streamlog.cluster.sharing import calls, frames, routing
+from streamlog.cluster.sharing.commit_delay import CommitDelay, Writer
 from streamlog.cluster.sharing.departures import Departures, load_transactions
 from streamlog.cluster.sharing.direct_produce import write_directly
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers
@@ -39,6 +40,7 @@ from streamlog.cluster.sharing.terms import (
 from streamlog.core.cluster.cluster_image import TRANSACTION_STATE_TOPIC
 from streamlog.errors import InvalidRequestError, NetworkError, StreamlogError
 from streamlog.format.batch import parse_batch
+from streamlog.runtime import switch_interval
 from streamlog.runtime.activity import PROCESS
 from streamlog.storage import guests
 
@@ -47,6 +49,8 @@ if TYPE_CHECKING:
     from streamlog.cluster.cluster import BrokerCluster
     from streamlog.cluster.sharing.transport import Listener, Transport
 
+ACTIVE_MS: Final = 1_000
+"""The time after another process's request for which the switch interval stays short."""
 CALLS_MAX: Final = 256
 REFRESH_MS: Final = 50
 RELAY_POLL_MS: Final = 20
@@ -65,6 +69,7 @@ class _Guest:
         self.status = status
         """The status that was sent last."""
         self.group_requests: dict[int, Pending] = {}
+        self.writer = Writer()
 
 
 class Host(Server):
@@ -96,6 +101,8 @@ class Host(Server):
         self._departures = Departures(brokers, self.workers.spawn)
         self._status = self._current_status()
         self._has_requests = False
+        self._delay = CommitDelay()
+        self._active_until_ms: int | None = None
         self._refresh_ms: int | None = None
         self._restore_ms, self._is_deleted = 0, False
         self._relay_numbers = count(1)
@@ -109,6 +116,12 @@ class Host(Server):
 
     # -- the loop --------------------------------------------------------------------------------------------
 
+    def _run(self) -> None:
+        try:
+            super()._run()
+        finally:
+            switch_interval.restore(self)
+
     def _timeout_ms(self) -> int | None:
         timeout_ms = self._departures.timeout_ms()
         limit_ms = RESTORE_MS if self._refresh_ms is None else REFRESH_MS
@@ -116,8 +129,21 @@ class Host(Server):
 
     def _after_reading(self) -> None:
         if self._has_requests:
-            self._has_requests = False
+            while (wait_ms := self._delay_ms()) and self._receive(wait_ms):
+                pass
             routing.advance(self._brokers)
+
+    def _delay_ms(self) -> int:
+        return self._delay.wait_ms(self.runtime.clock.monotonic_us())
+
+    def _note_request(self, guest: _Guest) -> None:
+        """Schedule a turn for a request that may need a commit."""
+        self._has_requests = True
+        self._delay.arrived(guest.writer)
+        if guest.incarnation != self._brokers.own_name and self.runtime.wakes_cost:
+            if self._active_until_ms is None:
+                switch_interval.shorten(self)
+            self._active_until_ms = self.runtime.clock.monotonic_ms() + ACTIVE_MS
 
     def _current_status(self) -> frames.Status:
         brokers = self._brokers
@@ -131,7 +157,15 @@ class Host(Server):
                 session.guest.watches.refresh()
 
     def _after_replying(self) -> None:
-        is_due = self._refresh_ms is not None and self.runtime.clock.monotonic_ms() >= self._refresh_ms
+        now_us, journal = self.runtime.clock.monotonic_us(), self._brokers.journal
+        now_ms = now_us // 1_000
+        if self._has_requests:
+            self._has_requests = False
+            self._delay.committed(now_us, 0 if journal is None else journal.commit_sync_us)
+        if self._active_until_ms is not None and now_ms >= self._active_until_ms:
+            self._active_until_ms = None
+            switch_interval.restore(self)
+        is_due = self._refresh_ms is not None and now_ms >= self._refresh_ms
         if is_due:
             self._refresh_ms = None
         for session in self._guests.values():
@@ -142,10 +176,10 @@ class Host(Server):
                 self._send_status(session)
                 watches.send_changes()
             if self._refresh_ms is None and watches.is_incomplete:
-                self._refresh_ms = self.runtime.clock.monotonic_ms() + REFRESH_MS
+                self._refresh_ms = now_ms + REFRESH_MS
         self._departures.check()
-        if self.runtime.clock.monotonic_ms() >= self._restore_ms:
-            self._restore_ms = self.runtime.clock.monotonic_ms() + RESTORE_MS
+        if now_ms >= self._restore_ms:
+            self._restore_ms = now_ms + RESTORE_MS
             self._restore_socket()
 
     def _restore_socket(self) -> None:
@@ -248,8 +282,10 @@ class Host(Server):
         except StreamlogError as error:
             raise frames.MalformedFrameError(str(error)) from None
 
-        self._has_requests = True
-        if self._has_one_frame and len(entries) == 1 and frame.acks and frame.end is None:
+        is_first = not self._has_requests
+        self._note_request(session.guest)
+        is_alone = is_first and self._has_one_frame and not self._delay_ms()
+        if is_alone and len(entries) == 1 and frame.acks and frame.end is None:
             written = write_directly(self._brokers, frame.entries[0], entries[0][2])
             if written is not None:
                 self._before_replying()
@@ -286,7 +322,7 @@ class Host(Server):
         if type(request.event) is api.InitProducerId:
             self._brokers.metadata.transactional_ids[request.name] = session.guest.incarnation
         group_id = request.name if type(request) is api.GroupRequest else None
-        self._has_requests = True
+        self._note_request(session.guest)
         on_reply = partial(self._reply_later, session, frame.number, group_id)
         pending = routing.coordinate(self._brokers, request, on_reply)
         if pending is not None and group_id is not None:

@@ -126,12 +126,7 @@ class Server:
                 self._poller.add(self._listener)
             elif timeout_ms is None or timeout_ms > FAILURE_PAUSE_MS:
                 timeout_ms = FAILURE_PAUSE_MS
-        sources = self._poller.wait(timeout_ms)
-        for source in sources:
-            if source is self._listener:
-                self._accept()
-            elif source in self._sessions:
-                self._read(self._sessions[source], len(sources) == 1)
+        self._receive(timeout_ms)
         self._after_reading()
         self._is_woken = False
         tasks = self._tasks
@@ -144,6 +139,16 @@ class Server:
         self._flush()
         if tasks:
             self._is_woken = True
+
+    def _receive(self, timeout_ms: int | None) -> bool:
+        """Wait for frames or new connections, handle them, and return whether there were any."""
+        sources = self._poller.wait(timeout_ms)
+        for source in sources:
+            if source is self._listener:
+                self._accept()
+            elif source in self._sessions:
+                self._read(self._sessions[source], len(sources) == 1)
+        return bool(sources)
 
     def _flush(self) -> None:
         while self._unflushed:

@@ -140,17 +140,14 @@ def test_host_stops_reading_from_a_guest_that_does_not_read(directory, monkeypat
     deaf.close()
 
 
-def test_owner_that_computes_in_python_still_serves_and_keeps_its_switch_interval(directory):
+def test_owner_that_computes_in_python_still_serves(directory):
     owner, guest = directory.remote(), directory.guest()
     guest.create_topic("t")
-    interval = owner.run("result = sys.getswitchinterval()")
-    owner.start(
-        "while cluster.topic('t')[0].high_watermark < 3: sum(range(1000))\nresult = sys.getswitchinterval()"
-    )
+    owner.start("while cluster.topic('t')[0].high_watermark < 3: sum(range(1000))")
     with guest.producer() as producer:
         for _ in range(3):
             producer.send("t", b"x").result()
-    assert float(owner.process.stdout.readline()) == interval
+    assert owner.process.stdout.readline() == "None\n"
 
 
 @pytest.mark.parametrize("method", ["_send_queued", "await_frames", "receive"])

@@ -1,0 +1,50 @@
+"""Shorten Python's switch interval while a thread of this process serves other processes.
+
+A thread that needs the GIL waits for one interval before it interrupts a thread that computes. It needs the GIL
+again after every system call and LMDB call, so one write takes about seven intervals.
+
+The interval applies to the whole process. It is therefore changed only while it has Python's default value, and
+restored only while it has the value that was set here.
+"""
+
+from __future__ import annotations
+
+import sys
+from typing import Final
+
+from streamlog.runtime import forks, new_process_lock
+
+DEFAULT_US: Final = 5_000
+SHORT_US: Final = 101
+"""Not a round number, so that it differs from an interval that the program has set."""
+
+_holders: Final[set[object]] = set()
+_lock: Final = new_process_lock()
+
+
+def shorten(holder: object) -> None:
+    """Keep the interval short until `restore` is called with the same holder. Idempotent."""
+    with _lock:
+        _holders.add(holder)
+        _replace(DEFAULT_US, SHORT_US)
+
+
+def restore(holder: object) -> None:
+    """Restore the default interval, unless another holder needs the short one. Idempotent."""
+    with _lock:
+        _holders.discard(holder)
+        if not _holders:
+            _replace(SHORT_US, DEFAULT_US)
+
+
+def _replace(old_us: int, new_us: int) -> None:
+    if round(sys.getswitchinterval() * 1e6) == old_us:
+        sys.setswitchinterval((new_us + 0.5) / 1e6)  # CPython truncates it to microseconds
+
+
+def _restore_in_child() -> None:
+    _holders.clear()
+    _replace(SHORT_US, DEFAULT_US)
+
+
+forks.in_child(_restore_in_child)
