@@ -19,6 +19,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from importlib.util import find_spec
 
@@ -50,8 +51,20 @@ def open_database(place, sync):
     return connection
 
 
+def compute(seconds):
+    """Run a Python loop for that long, and return the number of iterations."""
+    loops, end = 0, time.monotonic() + seconds
+    while time.monotonic() < end:
+        sum(number * number for number in range(1_000))
+        loops += 1
+    return loops
+
+
 def owner(route, place, sync):
-    """Create the topic or table, and report the CPU time and the number of commits for each line of input."""
+    """Create the topic or table, and report the CPU time and the number of commits for each empty line of input.
+
+    Any other line has the arguments of `Writers.compute_for`.
+    """
     if route == "sqlite":
         connection = open_database(place, sync)
         connection.executescript(
@@ -62,7 +75,12 @@ def owner(route, place, sync):
         cluster.create_topic("t", exist_ok=True)
         place = "kafka://" + cluster.listen().bootstrap_servers if route == "kafka" else place
     report(place)
-    for _ in sys.stdin:
+    for line in sys.stdin:
+        if line.strip():
+            seconds, threads = json.loads(line)
+            with ThreadPoolExecutor() as pool:
+                report(sum(pool.map(compute, [seconds] * threads)))
+            continue
         commits = 0 if route == "sqlite" else brokers_of(cluster).broker.environment.last_transaction_id()
         report(time.process_time(), commits)
 
@@ -99,18 +117,20 @@ def sender(route, place, sync, kind):
 
 
 def writer(route, place, sync, kind):
-    """For each line of input, send for that many seconds."""
+    """For each line of input, send for that many seconds, with that pause after each send."""
     send = sender(route, place, sync, kind)
     for _ in range(3):
         send()
     report()
-    for seconds in map(float, sys.stdin):
+    for seconds, pause in map(json.loads, sys.stdin):
         waits, cpu, begun = [], time.process_time(), time.monotonic()
         while (now := time.monotonic()) < begun + seconds:
             send()
             waits.append(time.monotonic() - now)
+            if pause:
+                time.sleep(pause)
         records = len(waits) * (LIST_RECORDS if kind == "list" else 1)
-        report(records, begun, now, time.process_time() - cpu, max(waits))
+        report(records, begun, now, time.process_time() - cpu, waits)
 
 
 def pinger(route, place, sync, count):
@@ -172,15 +192,18 @@ def survivor(route, place, sync):
 class Run:
     """The processes of one measurement, and their directory."""
 
+    def __init__(self, parent=None, environment=None):
+        self.parent, self.environment = parent, os.environ | (environment or {})
+
     def __enter__(self):
-        self.folder, self.processes = tempfile.TemporaryDirectory(), []
+        self.folder, self.processes = tempfile.TemporaryDirectory(dir=self.parent), []
         self.place = os.path.join(self.folder.name, "data")
         return self
 
     def start(self, *call):
         command = [sys.executable, "-m", "benchmarks.sharing", "--call", json.dumps(call)]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        self.processes.append(subprocess.Popen(command, text=True, bufsize=1, **pipes))
+        self.processes.append(subprocess.Popen(command, text=True, bufsize=1, env=self.environment, **pipes))
         return self.processes[-1]
 
     def __exit__(self, *_):
@@ -214,16 +237,24 @@ class Writers:
         for process in self.writers:
             receive(process)
 
-    def write_for(self, seconds):
+    def compute_for(self, seconds, threads):
+        """Let the owner compute in that many threads, and return their number of iterations."""
+        self.owner.stdin.write(f"{[seconds, threads]}\n")
+        return receive(self.owner)[0]
+
+    def write_for(self, seconds, pause=0, busy_threads=0):
         before = request(self.owner) if self.owner else (0, 0)
         for process in self.writers:
-            process.stdin.write(f"{seconds}\n")
-        records, begun, ended, cpu, longest = zip(*map(receive, self.writers), strict=True)
+            process.stdin.write(f"{[seconds, pause]}\n")
+        loops = self.compute_for(seconds, busy_threads) if busy_threads else 0
+        records, begun, ended, cpu, waits = zip(*map(receive, self.writers), strict=True)
         after = request(self.owner) if self.owner else (0, 0)
         return {
             "rate": sum(records) / (max(ended) - min(begun)),
             "cpu_us": (sum(cpu) + after[0] - before[0]) / sum(records) * 1e6,
-            "longest_ms": max(longest) * 1e3,
+            "longest_ms": max(map(max, waits)) * 1e3,
+            "waits": [wait for some in waits for wait in some],
+            "loops": loops,
             "commits": (after[1] - before[1]) / sum(records),
         }
 

@@ -13,6 +13,7 @@ from benchmarks import (
     listener,
     mirrors,
     queues,
+    read_layouts,
     replication,
     scale,
     sql,
@@ -24,6 +25,7 @@ from benchmarks import (
     streams_workers,
     throughput,
     transactions,
+    web_writes,
 )
 from benchmarks.harness import Bench
 
@@ -37,6 +39,8 @@ MODULES = (
     disk,
     replication,
     transactions,
+    web_writes,
+    read_layouts,
     listener,
     mirrors,
     queues,
