@@ -328,7 +328,8 @@ class TopicSource:
 
     def _use_inferred(self) -> None:
         values = None if self.registered is None else self.registered.values()
-        self.is_sample = self.is_sample and values is None  # a schema has all the columns
+        if self.registered is not None and values is not None and not self.registered.may_lack_fields:
+            self.is_sample = False  # the schema has all the columns
         self._use(
             TopicLayout(self._inference.values() if values is None else self._inference.of_schema(values))
         )
