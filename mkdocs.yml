@@ -106,6 +106,7 @@ nav:
           - Log files: log-files.md
           - CSV and JSON files: csv.md
           - Databases: databases.md
+          - Import a database: database-import.md
           - PostgreSQL change data capture (CDC): postgresql-cdc.md
           - File sinks, Parquet, search and HTTP: sources-and-sinks.md
           - Kafka Connect: kafka-connect.md
@@ -147,6 +148,9 @@ nav:
       - internals/share-groups.md
       - internals/transactions.md
       - internals/sharing.md
+      - internals/clients.md
+      - internals/forks.md
+      - internals/listener.md
       - internals/simulation.md
       - internals/performance.md
       - internals/nexmark.md

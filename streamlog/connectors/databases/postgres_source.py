@@ -96,6 +96,17 @@ def postgres(
     The tables are checked before anything is created in the database. Changes that PostgreSQL cannot report,
     such as updates of a table without a primary key, are logged as warnings when the connector starts.
 
+    Transactions of more than 2,500 rows arrive in parts. Large values that an update leaves unchanged are read
+    from the table, unless it has `REPLICA IDENTITY FULL`. If the row has been deleted since, the record omits
+    them and lists them in the header `__unavailable`.
+
+    Values can be written back to columns of the same types, with these exceptions: arrays lose custom lower
+    bounds, a `json[]` of arrays becomes multidimensional, JSON's `null` becomes NULL, and `-0` becomes `0`. For
+    an identical copy, create it with `pg_dump --schema-only`, and remove `DEFERRABLE` from primary keys.
+
+    A paused connector closes its connections. A running one delays the server's fast shutdown by about a
+    second, or by 30 seconds if its process is frozen. A smart shutdown waits for it.
+
     Args:
         url: `postgresql://user:password@host/database`. The user needs the REPLICATION attribute, and the
             server needs `wal_level = logical`.
@@ -104,7 +115,7 @@ def postgres(
             written to `shop.orders`. By default all tables are written to `shop`.
         publication: An existing publication that includes all the tables. Its column lists and row
             filters apply, and its other tables are ignored. By default a publication is created, which
-            requires the user to own the tables.
+            requires the user to own the tables. A user with column privileges also needs `SELECT (ctid, xmin)`.
 
     Raises:
         ConfigError: `url` or `tables` is invalid, or a required package is not installed.
@@ -225,7 +236,7 @@ class PostgresSource:
             for records, reached in self._changes(connection, catalog, log, position):
                 if end is not None and (not records or parse_lsn(position["lsn"]) >= end):
                     break
-                position = reached
+                position = dict(reached)
                 yield records, position
         return position
 

@@ -240,6 +240,8 @@ def report_losses(name: str, type: SqlType, given: Column, converted: Column, re
     if failed := _nulls(given, converted, type):
         report(f"column {name} {type}", failed, given)
     if converted is not given and type.contains(*NUMBERS, "DECIMAL", "DATE") and converted != given:
+        if set(map(_type_of, given)) == {bytes}:  # Raw keys are never rounded.
+            return
         is_changed = map(changes_values if type.name in NESTED else is_rounded, given, converted)
         if changed := list(compress(range(len(given)), is_changed)):
             report(f"{CHANGED}column {name} {type}", changed, given)
