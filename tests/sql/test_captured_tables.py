@@ -114,3 +114,13 @@ def test_undeclared_topic_has_the_types_of_the_table(cluster):
         assert rows(cluster, f"SELECT price, at, day, logo FROM {name}") == expected
     as_text = "SELECT SUBSTRING(at, 11, 3), TO_BYTES(logo, 'base64') FROM t WHERE day LIKE '2026%' AND ok = 1"
     assert rows(cluster, as_text) == [("T03", b"\0\1")]
+
+
+@pytest.mark.parametrize("type", ["INT", "STRING"])
+def test_query_created_before_the_first_rows_reports_their_keys(cluster, caplog, type):
+    cluster.sql(f"CREATE TABLE t (id {type} PRIMARY KEY, n INT) WITH (partitions=2)")
+    cluster.sql(f"CREATE STREAM s (id {type} KEY, m INT) WITH (partitions=2)")
+    cluster.sql("CREATE STREAM j AS SELECT s.id, m, n FROM s JOIN t ON s.id = t.id")
+    send(cluster, "t", ({"id": 1}, {"n": 1}))
+    rows(cluster, "SELECT * FROM j")
+    assert "DROP the query and create it again" in caplog.text
