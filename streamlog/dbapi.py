@@ -19,12 +19,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
+from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
 from streamlog import errors
 from streamlog.backends import connecting
 from streamlog.client.cluster.cluster import Cluster
+from streamlog.client.rows import Rows
 from streamlog.client.rows_arrow import ColumnType
 from streamlog.sql.functions.timestamps import EPOCH
 from streamlog.sql.functions.types import (
@@ -35,6 +37,8 @@ from streamlog.sql.functions.types import (
     type_of_value,
 )
 from streamlog.sql.lexer import words_of
+from streamlog.sql.session import batch_results
+from streamlog.sql.statements.inserts import Inserted
 from streamlog.values.numbers import digits_of
 
 apilevel: Final = "2.0"
@@ -148,6 +152,15 @@ def _translated() -> Iterator[None]:
         ) from error
 
 
+def _values(expected: int, parameters: Sequence[Any] | None) -> tuple[Any, ...]:
+    if isinstance(parameters, (str, bytes, Mapping)):
+        raise ProgrammingError(f"parameters must be a list or tuple, not {type(parameters).__name__}")
+    values = () if parameters is None else tuple(parameters)
+    if len(values) != expected:
+        raise ProgrammingError(f"expected {expected} parameters, not {len(values)}")
+    return values
+
+
 def _type_code(declared: ColumnType, values: list[Any]) -> str:
     """Name a type that holds all the values. Those of an undeclared column can differ from its inferred type."""
     examples = dict(zip(map(type, values), values, strict=True))
@@ -229,7 +242,7 @@ class Cursor:
         connection: The connection that created the cursor.
         description: For each result column, its name, SQL type name (with the fields of a STRUCT), two Nones, the
             precision and scale of a DECIMAL, and None. It is None if the last statement had no result.
-        rowcount: The number of rows in the result, or -1 if there is none.
+        rowcount: The number of rows that the last statement returned or inserted, or else -1.
         arraysize: The default size for `fetchmany`.
     """
 
@@ -263,42 +276,47 @@ class Cursor:
             NotSupportedError: The statement is a push query or PRINT.
             OperationalError: The cluster could not execute the statement.
         """
-        cluster = self._open_cluster()
-        self.description, self.rowcount, self._rows = None, -1, None
-        if isinstance(parameters, (str, bytes, Mapping)):
-            raise ProgrammingError(f"parameters must be a list or tuple, not {type(parameters).__name__}")
-        values = () if parameters is None else tuple(parameters)
-        with _translated():
-            words = [word.upper for word in words_of(operation)]
-            if words.count("?") != len(values):
-                raise ProgrammingError(f"expected {words.count('?')} parameters, not {len(values)}")
-            rows = cluster.sql(operation, *values)
-        if not rows.is_finite:
-            raise NotSupportedError("EMIT and PRINT wait for new records; iterate over cluster.sql(...)")
-        if not rows.columns or ";" in words[:-2]:
-            self.connection._has_changes = True
+        rows = self._run(operation, [parameters])
         if rows.columns:
             self.description = tuple(
                 _described(name, type or UNKNOWN, [row[number] for row in rows])
                 for number, (name, type) in enumerate(zip(rows.columns, rows.types, strict=True))
             )
             self.rowcount, self._rows = len(rows), map(tuple, rows)
-        for warning in rows.warnings:
-            warnings.warn(warning.message, Warning, stacklevel=2)
         return self
 
     def executemany(self, operation: str, seq_of_parameters: Iterable[Sequence[Any]]) -> Cursor:
-        """Execute a statement once for each sequence of parameters, and return the cursor."""
-        self._open_cluster()
-        for parameters in seq_of_parameters:
-            self.execute(operation, parameters)
-        self.description, self.rowcount, self._rows = None, -1, None
+        """Execute a statement for each sequence of parameters, and return the cursor.
+
+        The rows of an INSERT ... VALUES are written as one batch. If any of them is invalid, none is written.
+        """
+        self._run(operation, list(seq_of_parameters))  # They may be this cursor's own rows.
         return self
+
+    def _run(self, operation: str, batch: Iterable[Sequence[Any] | None]) -> Rows:
+        """Execute SQL for each sequence of parameters, count the inserted rows, and return the last result."""
+        cluster, rows = self._open_cluster(), Rows([], [])
+        self.description, self.rowcount, self._rows = None, -1, None
+        with _translated():
+            words = [word.upper for word in words_of(operation)]
+            for rows in batch_results(cluster, operation, map(partial(_values, words.count("?")), batch)):
+                if not rows.is_finite:
+                    raise NotSupportedError(
+                        "EMIT and PRINT wait for new records; iterate over cluster.sql(...)"
+                    )
+                if not rows.columns or ";" in words[:-2]:
+                    self.connection._has_changes = True
+                if isinstance(rows, Inserted):
+                    self.rowcount = max(self.rowcount, 0) + rows.written
+                for warning in rows.warnings:
+                    warnings.warn(warning.message, Warning, stacklevel=3)
+        return rows
 
     def _remaining(self) -> Iterator[tuple[Any, ...]]:
         self._open_cluster()
         if self._rows is None:
-            raise ProgrammingError("there is no result to fetch; execute a query first")
+            # JupySQL fetches after every statement, and recognizes the words "no results to fetch".
+            raise ProgrammingError("there are no results to fetch; execute a query first")
         return self._rows
 
     def fetchone(self) -> tuple[Any, ...] | None:

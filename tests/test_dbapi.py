@@ -117,3 +117,21 @@ def test_undeclared_column_is_described_by_its_values(first, last, code):
         assert connection.cursor().execute("SELECT v FROM t").description[0][1] == code
         frame = polars_for(code).read_database("SELECT v FROM t", connection)
         assert frame["v"].to_list() == values
+
+
+def test_executemany_counts_its_rows_and_writes_none_if_one_is_invalid(connection):
+    cursor, insert = connection.cursor(), "INSERT INTO clicks (ms) VALUES (?), (0)"
+    assert cursor.execute(insert, [4]).rowcount == 2
+    assert cursor.executemany(insert, ([n] for n in range(3))).rowcount == 6
+    assert cursor.executemany(insert, []).rowcount == 0
+    for invalid in (["many"], [1, 2]):
+        with pytest.raises(dbapi.ProgrammingError, match=r"'many'|expected 1 param"):
+            cursor.executemany(insert, [[5], invalid])
+    assert cursor.execute("SELECT COUNT(*) FROM clicks").fetchall() == [(11,)]
+
+
+def test_missing_values_of_pandas_are_null(connection):
+    cursor = connection.cursor().execute("INSERT INTO clicks VALUES (?, ?, ?)", [float("nan")] * 3)
+    with pytest.raises(dbapi.ProgrammingError, match="no results to fetch"):  # JupySQL relies on these words.
+        cursor.fetchmany(2)
+    assert cursor.execute("SELECT * FROM clicks WHERE ms IS NULL").fetchall() == [(None, None, None)]

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, overload
 
 import msgspec
 
+from streamlog.client.rows_warnings import ResultWarnings
 from streamlog.errors import UnsupportedOperationError
 
 if TYPE_CHECKING:
@@ -104,13 +105,11 @@ class Rows(Sequence[Row]):
         columns (tuple[str, ...]): The column names.
         types (tuple): The SQL type of each column, which `str` converts to its name, or None if it is unknown.
         message (str): A status message, or the details that `DESCRIBE ... EXTENDED` adds.
-        warnings (tuple[ResultWarning, ...]): Values that casts or decoding turned into NULL, and records that
-            the persistent queries behind the result have skipped.
     """
 
     is_finite = True
     """Whether iteration ends on its own. It does not for a push query (`EMIT CHANGES`)."""
-    warnings: tuple[ResultWarning, ...] = ()
+    _warnings = ResultWarnings()
 
     def __init__(
         self,
@@ -132,6 +131,18 @@ class Rows(Sequence[Row]):
         self.message = message
         self._values = values
 
+    @property
+    def warnings(self) -> tuple[ResultWarning, ...]:
+        """Values that casts or decoding turned into NULL, and records that persistent queries have skipped.
+
+        If the program never reads this attribute, they are logged when the result is discarded.
+        """
+        return self._warnings.read()
+
+    @warnings.setter
+    def warnings(self, warnings: tuple[ResultWarning, ...]) -> None:
+        self._warnings = ResultWarnings(warnings)
+
     def __repr__(self) -> str:
         text = f"Rows {len(self)}: {', '.join(self.columns)}" if self.columns else f"Rows: {self.message}"
         return f"<{'; '.join([text, *map(str, self.warnings)])}>"
@@ -140,6 +151,7 @@ class Rows(Sequence[Row]):
         """Return a table for notebooks, or None for a push query, whose rows would have to be waited for."""
         from streamlog.client.rows_html import html_of
 
+        self._warnings.read()  # The table shows them.
         return html_of(self) if self.is_finite else None
 
     def __len__(self) -> int:
@@ -148,6 +160,7 @@ class Rows(Sequence[Row]):
     def __iter__(self) -> Iterator[Row]:
         if _POLARS_CONSTRUCTORS in sys.modules:
             _register_with_polars()
+        self._warnings.log_if_interactive()
         columns = self.columns
         return (Row(columns, values) for values in self._values)
 
@@ -158,8 +171,9 @@ class Rows(Sequence[Row]):
     def __getitem__(self, key: int | slice) -> Row | Rows:
         if isinstance(key, slice):
             rows = Rows(self.columns, self._values[key], types=self.types)
-            rows.warnings = self.warnings
+            rows._warnings = self._warnings
             return rows
+        self._warnings.log_if_interactive()
         return Row(self.columns, self._values[key])
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
@@ -206,9 +220,15 @@ class Rows(Sequence[Row]):
             raise UnsupportedOperationError(
                 "a push query cannot be converted; remove EMIT, or iterate over its rows"
             )
+        self._warnings.log_if_interactive()
         if not self._values:
             return [[] for _ in self.columns]
         return [list(column) for column in zip(*self._values, strict=True)]
+
+
+def log_unread_warnings(rows: Rows, statement: str) -> None:
+    """Log the warnings of a statement's result later, unless the program reads them."""
+    rows._warnings.log_unless_read(statement)
 
 
 @cache

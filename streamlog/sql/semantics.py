@@ -42,6 +42,7 @@ class Semantics(Struct, frozen=True, eq=False):
     star_merges_using_columns: bool = False
     date_range_needs_interval: bool = False  # otherwise a number in RANGE counts milliseconds
     scaled_decimal_parameters: bool = False  # a Decimal has the precision and scale of the same literal
+    compares_time_strings: bool = False  # see `columns.time_strings`
 
 
 VERSION_1: Final = Semantics(1)
@@ -76,8 +77,9 @@ VERSION_8: Final = replace(
     date_range_needs_interval=True,
     scaled_decimal_parameters=True,
 )
-RELEASED: Final = {semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8)}
-SEMANTICS: Final = VERSION_8
+VERSION_9: Final = replace(VERSION_8, version=9, compares_time_strings=True)
+RELEASED: Final = {semantics.version: semantics for semantics in (VERSION_1, VERSION_2, VERSION_8, VERSION_9)}
+SEMANTICS: Final = VERSION_9
 """The rules for new definitions, and for queries that are not stored."""
 _outdated: Final[ContextVar[list[str] | None]] = ContextVar("streamlog.sql.outdated", default=None)
 

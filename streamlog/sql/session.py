@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from datetime import datetime, time, timedelta
 from enum import Enum
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 from uuid import UUID
 
 from streamlog.client.cancellation import Cancellation, check_cancelled, current_cancellation, on_cancel
-from streamlog.client.rows import Rows
+from streamlog.client.rows import Rows, log_unread_warnings
 from streamlog.errors import IllegalStateError, QueryCancelledError, SqlError
 from streamlog.runtime import call_all
 from streamlog.runtime.signals import ended_by_sigterm
@@ -20,9 +20,10 @@ from streamlog.sql import syntax
 from streamlog.sql.context import Context
 from streamlog.sql.conversions import collecting, null_warnings
 from streamlog.sql.execution import check_may_change, collecting_warnings, reading_only
+from streamlog.sql.functions.aggregates import AGGREGATES, REPLACEABLE
 from streamlog.sql.functions.registry import register
 from streamlog.sql.functions.types import TIME, cast, type_of
-from streamlog.sql.parsing.parser import ScriptStatement, parse_type
+from streamlog.sql.parsing.parser import ScriptStatement, parse_parts, parse_type
 from streamlog.sql.parsing.tree_transforms import with_counts
 from streamlog.sql.persistent.catalogue.entries import ConcurrentChangeError
 from streamlog.sql.persistent.workers.error_policy import marking_errors
@@ -75,7 +76,8 @@ class Sql:
         if self._process != os.getpid() and (own := self._context.cluster.sql) is not self:
             # The queries that this object has started run only in the parent.
             return own(text, *parameters, read_only=read_only, cancellation=cancellation)
-        execute = partial(self._execute, text, tuple(map(_parameter, parameters)), read_only)
+        run = partial(self._scripts.run, text, tuple(map(_parameter, parameters)))
+        execute = partial(self._execute, text, run, read_only)
         if cancellation is None:
             return execute()
         rows = cancellation.run(execute)
@@ -85,16 +87,18 @@ class Sql:
             on_cancel(cancellation, rows.close)
         return rows
 
-    def _execute(self, text: str, parameters: Parameters, read_only: bool) -> Rows:
+    def _execute(self, text: str, run: Callable[[], Rows], read_only: bool = False) -> Rows:
         with collecting() as nulls, collecting_warnings() as warnings, reading_only(read_only):
             try:
-                rows = self._scripts.run(text, parameters)
+                rows = run()
             except RecursionError:
                 raise SqlError(
                     "the statement is too deeply nested, with its WITH queries and joins, for Python's recursion limit"
                 ) from None
         if (nulls or warnings) and rows.is_finite:
             rows.warnings = (*warnings, *null_warnings(nulls))
+            if None not in rows.types:  # The untyped results of SHOW and DESCRIBE are not affected by them.
+                log_unread_warnings(rows, text)
         return rows
 
     def _rows(self, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
@@ -144,6 +148,8 @@ class Sql:
         register(
             name or given.__name__, marking_errors(given), type, given.__doc__ or "", is_user_defined=True
         )
+        if (registered := (name or given.__name__).upper()) in REPLACEABLE:
+            AGGREGATES.pop(registered, None)
         return given
 
     # -- persistent queries ------------------------------------------------------------------------------
@@ -189,9 +195,33 @@ class Sql:
 
 def context_of(cluster: Cluster) -> Context:
     """Return the catalogue, the planner and the running queries of a cluster."""
+    return _session_of(cluster)._context
+
+
+def _session_of(cluster: Cluster) -> Sql:
     session = cluster.sql
     assert isinstance(session, Sql)
-    return session._context
+    return session
+
+
+def script_results(cluster: Cluster, text: str, parameters: Parameters = ()) -> Iterator[Rows]:
+    """Execute the statements of a script one at a time, and yield each result with its own warnings."""
+    session, end = _session_of(cluster), Rows([], [])
+    results = session._scripts.results(text, tuple(map(_parameter, parameters)))
+    while (rows := session._execute(text, lambda: next(results, end))) is not end:
+        yield rows
+
+
+def batch_results(cluster: Cluster, text: str, batch: Iterable[Parameters]) -> Iterator[Rows]:
+    """Execute SQL for each set of parameters. A single INSERT ... VALUES is one write with one result."""
+    session, parts = _session_of(cluster), [] if "${" in text else parse_parts(text)
+    statement = parts[0].statement if len(parts) == 1 and not parts[0].unknown_types else None
+    if isinstance(statement, syntax.InsertValues):
+        check_may_change(text)
+        values = (tuple(map(_parameter, parameters)) for parameters in batch)
+        yield session._execute(text, partial(inserts.insert_batch, session._context, text, statement, values))
+    else:
+        yield from (session(text, *parameters) for parameters in batch)
 
 
 def _parameter(value: Any) -> Any:

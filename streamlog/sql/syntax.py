@@ -5,7 +5,7 @@ A node whose meaning differs between releases has the field `semantics`. See `tr
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Union
+from typing import TYPE_CHECKING, Final, Union
 
 import msgspec
 
@@ -48,6 +48,8 @@ class Name(Node, frozen=True):
     source: str | None = None
     keeps_case: bool = False
     """Whether there is another column whose name differs only in case, so that the spelling matters."""
+    among: tuple[str, ...] = ()
+    """For the left column of USING, the sources that it can belong to, in upper case."""
 
 
 class Star(Node, frozen=True):
@@ -60,6 +62,7 @@ class Call(Node, frozen=True):
     name: str
     arguments: tuple[Expression, ...]
     semantics: Semantics = SEMANTICS
+    order_by: tuple[Order, ...] = ()
 
 
 class Unary(Node, frozen=True):
@@ -79,12 +82,14 @@ class Between(Node, frozen=True):
     low: Expression
     high: Expression
     is_not: bool
+    semantics: Semantics = SEMANTICS
 
 
 class In(Node, frozen=True):
     operand: Expression
     values: tuple[Expression, ...]
     is_not: bool
+    semantics: Semantics = SEMANTICS
 
 
 class Like(Node, frozen=True):
@@ -104,12 +109,14 @@ class IsDistinct(Node, frozen=True):
     left: Expression
     right: Expression
     is_not: bool
+    semantics: Semantics = SEMANTICS
 
 
 class Case(Node, frozen=True):
     subject: Expression | None
     branches: tuple[tuple[Expression, Expression], ...]
     otherwise: Expression | None
+    semantics: Semantics = SEMANTICS
 
 
 class Cast(Node, frozen=True):
@@ -300,6 +307,12 @@ class Query(Node, frozen=True):
     retention_ms: int | None = None
     """The lifetime of the state of a continuous query that no window or time range limits."""
     semantics: Semantics = SEMANTICS
+    qualify: Expression | None = None
+    distinct_on: tuple[Expression, ...] = ()
+
+
+RESULT_CLAUSES: Final = ("group_by", "having", "qualify", "distinct_on", "order_by")
+"""The fields of `Query` whose expressions can refer to the aliases of the select list."""
 
 
 # -- statements ------------------------------------------------------------------------------------------

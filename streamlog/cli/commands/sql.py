@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final, TextIO
 
 from streamlog.cli.arguments import Commands, add_command, add_kafka_config
-from streamlog.cli.commands.sql_output import write
+from streamlog.cli.commands.sql_output import write, write_warnings
 from streamlog.cli.following import watching_directory
 from streamlog.cli.interrupts import Interrupts
 from streamlog.cli.opening import is_url, reading, writing
@@ -72,8 +72,32 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
         with Path(text).open(encoding="utf-8") as file:
             text = _read(file)
     with _cluster_for(text, arguments) as cluster:
-        _write(cluster, cluster.sql(text, *map(_value, arguments.values)), format, terminal)
+        rows = _run_script(cluster, text, list(map(_value, arguments.values)), format, terminal)
+        _write(cluster, rows, format, terminal)
     return _keep_running(arguments, terminal) if arguments.keeps_running else 0
+
+
+def _run_script(cluster: Any, text: str, values: list[Any], format: str, terminal: Terminal) -> Rows:
+    """Run statements, print the table of each query, and return what remains to be printed of the last result."""
+    from streamlog.sql.session import script_results
+
+    last, has_table = Rows([], []), False
+    for number, rows in enumerate(script_results(cluster, text, values)):
+        write_warnings(last.warnings, terminal, set())
+        if last.columns:
+            reason = (
+                f"{format.upper()} output holds only the last result"
+                if last.is_finite
+                else "a push query must be last"
+            )
+            terminal.warn(f"warning: the result of statement {number} is not printed, because {reason}")
+        last = rows
+        if format == "table" and rows.columns and has_table:
+            terminal.line()
+        if format == "table" and rows.columns and rows.is_finite:
+            write(rows, format, terminal)
+            last, has_table = Rows([], []), True
+    return last
 
 
 def _write(cluster: Any, rows: Any, format: str, terminal: Terminal) -> None:
@@ -114,7 +138,7 @@ def _prompt(arguments: argparse.Namespace, format: str, terminal: Terminal) -> i
         with _cluster_for(text, arguments) as cluster:
             for name, value in variables:
                 cluster.sql("DEFINE {} = '{}'".format(name, value.replace("'", "''")))
-            rows: Rows = cluster.sql(text)
+            rows = _run_script(cluster, text, [], format, terminal)
             variables[:] = map(tuple, cluster.sql("SHOW VARIABLES"))
             if not rows.is_finite:  # a push query must be printed while the cluster is open
                 _write(cluster, rows, format, terminal)

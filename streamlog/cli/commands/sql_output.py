@@ -36,10 +36,10 @@ def write(rows: Rows, format: str, terminal: Terminal) -> None:
             _write_streaming(rows, format, terminal, printed)
         terminal.flush()
     finally:
-        _write_warnings(rows.warnings, terminal, printed)
+        write_warnings(rows.warnings, terminal, printed)
 
 
-def _write_warnings(
+def write_warnings(
     warnings: Iterable[ResultWarning], terminal: Terminal, printed: set[ResultWarning]
 ) -> None:
     for warning in warnings:
@@ -95,7 +95,7 @@ def _write_streaming(rows: Rows, format: str, terminal: Terminal, printed: set[R
         terminal.flush()
         if len(rows.warnings) > kinds:
             kinds = len(rows.warnings)
-            _write_warnings(rows.warnings, terminal, printed)
+            write_warnings(rows.warnings, terminal, printed)
 
 
 def _csv(values: Iterable[Any]) -> bytes:

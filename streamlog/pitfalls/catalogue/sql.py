@@ -6,6 +6,12 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
+        "unread-sql-warnings",
+        "A SQL result may be incomplete, for example after a failed cast, and the program did not read its warnings.",
+        "Correct the statement or the data, use TRY_CAST where NULL is expected, or check `rows.warnings`.",
+        "result",
+    ),
+    Pitfall(
         "resent-duplicates",
         "`streamlog consume` prints a resent dead letter in addition to its original, as a poll loop receives both.",
         "To export each record once, use `streamlog sql 'SELECT value FROM topic'`, which omits the copies.",

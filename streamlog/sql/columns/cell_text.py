@@ -21,12 +21,12 @@ from streamlog.sql.columns.coercion import STRING_FUNCTIONS, parse_constant
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.functions.registry import SYNONYMS
 from streamlog.sql.functions.types import STRING, SqlType, type_of
+from streamlog.sql.parsing.phrases import STRING_AGGREGATES
 from streamlog.sql.parsing.tree_transforms import changed, name_of, parts_of
 from streamlog.sql.typedefs import Parameters
 
 _ONLY_STRINGS = ("CONCAT", "CONCAT_WS", "REGEXP_EXTRACT", "REGEXP_EXTRACT_ALL")
 """The functions in which any argument can be the string."""
-_STRING_AGGREGATES = ("STRING_AGG", "STRING_AGG_DISTINCT", "GROUP_CONCAT", "LISTAGG")
 
 
 def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Parameters) -> syntax.Query:
@@ -64,7 +64,7 @@ def with_cell_text(query: syntax.Query, tables: Sequence[object], parameters: Pa
         select=select,
         joins=tuple(replace(join, on=in_rows(join.on)) for join in query.joins),
         **{name: in_rows(getattr(query, name)) for name in ("where", "partition_by")},
-        **{name: in_results(getattr(query, name)) for name in ("group_by", "having", "order_by")},
+        **{name: in_results(getattr(query, name)) for name in syntax.RESULT_CLAUSES},
     )
 
 
@@ -84,10 +84,11 @@ class _Rewriter:
             return replace(node, operand=self._string(node.operand))
         if isinstance(node, syntax.Call):
             name = SYNONYMS.get(node.name, node.name)
-            is_first_string = name in STRING_FUNCTIONS or name in _STRING_AGGREGATES
+            is_first_string = name in STRING_FUNCTIONS or name in STRING_AGGREGATES
             count = len(node.arguments) if name in _ONLY_STRINGS else int(is_first_string)
             strings = map(self._string, node.arguments[:count])
-            return replace(node, arguments=(*strings, *self.rewrite(node.arguments[count:])))
+            arguments = (*strings, *self.rewrite(node.arguments[count:]))
+            return replace(node, arguments=arguments, order_by=self.rewrite(node.order_by))
         if isinstance(node, syntax.Binary) and node.operator == "||":
             return replace(node, left=self._string(node.left), right=self._string(node.right))
         if isinstance(node, syntax.Binary) and node.operator in ("=", "<>"):

@@ -3,6 +3,7 @@
 price = 7.95           A literal with a decimal point is a DECIMAL next to a DECIMAL, and otherwise a DOUBLE.
 day > '2026-01-05'     A string constant is parsed once, as the type that it is compared with.
 rowtime > '2026-01'    A string constant is a timestamp next to the columns that hold milliseconds.
+text > '2026-01-05'    Strings are compared as times next to such a constant; see `time_strings`.
 day LIKE '2026-%'      A number, date or time read from CSV is converted where a string is expected.
 """
 
@@ -17,8 +18,14 @@ from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import CompiledExpression
+from streamlog.sql.columns.time_strings import (
+    is_time_string,
+    normalized_parameter,
+    normalized_time,
+)
 from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
 from streamlog.sql.functions.types import (
+    ANY,
     BIGINT,
     BOOLEAN,
     DECIMAL,
@@ -34,6 +41,7 @@ from streamlog.sql.functions.types import (
     text_of,
     type_of_value,
 )
+from streamlog.sql.semantics import Semantics, note_outdated
 from streamlog.sql.typedefs import SqlValue
 
 if TYPE_CHECKING:
@@ -110,7 +118,9 @@ class Coercion:
             for operand in operands
         ]
 
-    def compared(self, nodes: Sequence[syntax.Expression], is_list: bool = False) -> list[CompiledExpression]:
+    def compared(
+        self, nodes: Sequence[syntax.Expression], semantics: Semantics, is_list: bool = False
+    ) -> list[CompiledExpression]:
         """Compile an operand and the values that it is compared with. `is_list` is true for IN."""
         first, *others = self.together(nodes)
         others = [
@@ -123,10 +133,42 @@ class Coercion:
             first = time or self._parsed(nodes[0], first, others[0])
         operands = [first, *others]
         if any(operand.type == STRING for operand in operands):
-            return [
+            operands = [
                 operand if operand.type.name in MOMENTS else self.as_string(operand) for operand in operands
             ]
-        return operands
+        return self.as_times(nodes, operands, semantics)
+
+    def as_times(
+        self, nodes: Sequence[syntax.Expression], operands: list[CompiledExpression], semantics: Semantics
+    ) -> list[CompiledExpression]:
+        """Normalize the strings of a comparison if one of them is a constant date or timestamp."""
+        if operands[0].type.name not in ("STRING", ANY):
+            return operands
+        constants = [
+            self._written(node) if operand.type == STRING else None
+            for node, operand in zip(nodes, operands, strict=True)
+        ]
+        times = list(filter(is_time_string, constants))
+        if not semantics.compares_time_strings and any(" " in str(time) for time in times):
+            note_outdated("a string is compared with a timestamp literal as text")
+        if not times or not semantics.compares_time_strings:
+            return operands
+        return list(map(self._as_time, nodes, operands))
+
+    def _written(self, node: syntax.Expression) -> SqlValue:
+        """Return the value of a literal or parameter. Unlike `Compiler.constant`, this allows rebinding it."""
+        if isinstance(node, syntax.Parameter):
+            return self._compiler.scope.parameters[node.number]
+        return node.value if isinstance(node, syntax.Literal) else None
+
+    def _as_time(self, node: syntax.Expression, operand: CompiledExpression) -> CompiledExpression:
+        value, is_string = self._compiler.value, operand.type == STRING
+        if is_string and isinstance(node, syntax.Literal):
+            return replace(operand, source=value(normalized_time(node.value)))
+        function = (
+            normalized_parameter if is_string and isinstance(node, syntax.Parameter) else normalized_time
+        )
+        return replace(operand, source=f"{value(function)}({operand.source})")
 
     def _as_milliseconds(
         self,

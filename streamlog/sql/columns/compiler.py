@@ -32,6 +32,10 @@ from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
+from streamlog.sql.columns.time_strings import (
+    is_time_string,
+    normalized_time,
+)
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
 from streamlog.sql.functions.constants import check_constants
@@ -233,7 +237,9 @@ class Compiler:
     def _operation(self, node: syntax.Binary, first: Any) -> CompiledExpression:
         """Compile one operator. `first` is its left operand, which may be compiled already."""
         sign, nodes = node.operator, (first, node.right)
-        both = self.coercion.compared(nodes) if sign in _SIGNS else self.coercion.together(nodes)
+        both = (
+            self.coercion.compared(nodes, node.semantics) if sign in _SIGNS else self.coercion.together(nodes)
+        )
         if sign == "+" and STRING in (both[0].type, both[1].type):
             both = [self.coercion.as_string(operand) for operand in both]
         left, right = both
@@ -360,7 +366,7 @@ class Compiler:
         return CompiledExpression(f"({source})", BOOLEAN, bool(nulls))
 
     def between(self, node: syntax.Between) -> CompiledExpression:
-        operand, low, high = self.coercion.compared((node.operand, node.low, node.high))
+        operand, low, high = self.coercion.compared((node.operand, node.low, node.high), node.semantics)
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
         if _is_same_kind(operand.type, low.type) and _is_same_kind(operand.type, high.type):
@@ -379,7 +385,7 @@ class Compiler:
         return CompiledExpression(f"{self.value(between)}({sources}, {node.is_not})", BOOLEAN)
 
     def contained(self, node: syntax.In) -> CompiledExpression:
-        operand, *values = self.coercion.compared((node.operand, *node.values), is_list=True)
+        operand, *values = self.coercion.compared((node.operand, *node.values), node.semantics, is_list=True)
         if not node.values:  # A subquery returned no rows.
             return CompiledExpression(f"({node.is_not})", BOOLEAN, False)
         constants = [self.constant(value) for value in node.values]
@@ -388,6 +394,10 @@ class Compiler:
         kinds = set(map(type, constants))
         is_integer = operand.type.name in _INTEGERS and operand.is_sure
         if (kinds == {str} and operand.type == STRING) or (kinds == {int} and is_integer):
+            if node.semantics.compares_time_strings and any(
+                map(is_time_string, [self.constant(node.operand), *constants])
+            ):
+                constants = list(map(normalized_time, constants))
             among = f"{{}} {'not ' * node.is_not}in {self.value(frozenset(constants))}"
             return self._made([operand], among.format, BOOLEAN)
         sources = ", ".join(value.source for value in values)
@@ -415,7 +425,9 @@ class Compiler:
         return CompiledExpression(f"({function} is {'not ' * node.is_not}None)", BOOLEAN, False)
 
     def is_distinct(self, node: syntax.IsDistinct) -> CompiledExpression:
-        left, right = (operand.source for operand in self.coercion.together((node.left, node.right)))
+        nodes = node.left, node.right
+        both = self.coercion.as_times(nodes, self.coercion.together(nodes), node.semantics)
+        left, right = (operand.source for operand in both)
         return CompiledExpression(
             f"({self.value(distinct)}({left}, {right}) is {not node.is_not})", BOOLEAN, False
         )
@@ -433,8 +445,9 @@ class Compiler:
         ):
             subject = self.coercion.exactly(node.subject)
         left = precompiled(node.subject, replace(subject, source=name))
+        semantics = replace(node.semantics, nan_equals_nan=True)  # in CASE, under all rules
         tests = [
-            self.compile(syntax.Binary("=", left, value, at=value.at, width=value.width)).source
+            self.compile(syntax.Binary("=", left, value, semantics, at=value.at, width=value.width)).source
             for value in conditions
         ]
         if left is not node.subject:
@@ -605,6 +618,10 @@ def value_of(
     Raises:
         SqlError: The expression is invalid.
     """
+    if isinstance(expression, syntax.Parameter) and expression.number < len(parameters):
+        value = parameters[expression.number]
+        if value is None or type_of_value(value) != UNKNOWN:
+            return value
     compiler = Compiler(Scope(text, [], parameters))
     compile = compiler.coercion.exactly if target.contains("DECIMAL") else compiler.compile
     (found,) = compiler.loop(["row"], compile(expression).source)([0])

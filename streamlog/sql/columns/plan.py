@@ -21,6 +21,7 @@ from streamlog.errors import SqlError
 from streamlog.errors.wording import plural
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.membership import InSet, Lookup, SetCompiler
+from streamlog.sql.columns.ordered_strings import OrderedStrings, with_sort_keys
 from streamlog.sql.columns.scope import CompiledExpression, Scope, ScopeColumn
 from streamlog.sql.columns.sort import representatives
 from streamlog.sql.columns.vectors import append_by_key, is_known_uniform, masked
@@ -296,19 +297,11 @@ class Plan:
         }
         self._input_names = {name.upper() for _, name in self.rows.named.values()}
         self.groups = self._groups()
-        self.order = [
-            self._aliased(item.expression)
-            if isinstance(item.expression, syntax.Name) and item.expression.source is None
-            else self._resolved(item.expression)
-            for item in query.order_by
-        ]
-        self.having: syntax.Expression | None = changed(
-            query.having, lambda node: self._resolved(node) if isinstance(node, syntax.Name) else None
-        )
+        self.order = [self._sort_key(item.expression) for item in query.order_by]
+        self.distinct_on = list(map(self._sort_key, query.distinct_on))
+        self.having, self.qualify = self._condition(query.having), self._condition(query.qualify)
         self.calls: list[AggregateCall] = []
-        results = [*(column.expression for column in self.selected), *self.order]
-        if self.having is not None:
-            results.append(self.having)
+        results = self._outputs
         has_group_window = query.window is not None and query.window.time is not None
         self.is_grouped = (
             bool(self.groups)
@@ -330,6 +323,39 @@ class Plan:
             if self.having is not None:
                 message = "HAVING requires GROUP BY or an aggregate; use WHERE"
                 raise error_at(text, self.having.at, self.having.width, message)
+        if self.qualify is not None:
+            self._check_qualify(self.qualify)
+
+    @property
+    def _outputs(self) -> list[syntax.Expression]:
+        """The expressions that are evaluated after any grouping."""
+        selected = (column.expression for column in self.selected)
+        return [*selected, *self.distinct_on, *self.order, *filter(None, (self.having, self.qualify))]
+
+    def _check_qualify(self, condition: syntax.Expression) -> None:
+        calls = [
+            part for output in self._outputs for part in parts_of(output) if isinstance(part, syntax.Over)
+        ]
+        if not calls:
+            message = "QUALIFY requires a window function; use WHERE or HAVING"
+            raise error_at(self.text, condition.at, condition.width, message)
+        for call in calls:  # An alias may have brought one into another.
+            self._reject_windows(*call.arguments, *call.partition_by, *call.order_by)
+        if self.results.check(condition).type.name not in ("BOOLEAN", "ANY"):
+            raise error_at(self.text, condition.at, condition.width, "QUALIFY requires a boolean condition")
+
+    def _sort_key(self, expression: syntax.Expression) -> syntax.Expression:
+        """Resolve an item of ORDER BY or DISTINCT ON, where an alias hides a column of the same name."""
+        if isinstance(expression, syntax.Name) and expression.source is None:
+            return self._aliased(expression)
+        return self._resolved(expression)
+
+    def _condition(self, condition: syntax.Expression | None) -> syntax.Expression | None:
+        """Resolve the aliases in HAVING or QUALIFY."""
+        resolved: syntax.Expression | None = changed(
+            condition, lambda node: self._resolved(node) if isinstance(node, syntax.Name) else None
+        )
+        return resolved
 
     def _resolved(self, expression: syntax.Expression) -> syntax.Expression:
         """Resolve an alias or ordinal in GROUP BY, HAVING or ORDER BY to its select expression."""
@@ -450,13 +476,11 @@ class Plan:
         for column in self.selected:
             column.expression = changed(column.expression, change)
         self.order = [changed(expression, change) for expression in self.order]
-        if self.having is not None:
-            self.having = changed(self.having, change)
+        self.distinct_on = [changed(expression, change) for expression in self.distinct_on]
+        self.having, self.qualify = changed((self.having, self.qualify), change)
         self.results = ExpressionEvaluator(self.text, types, self.rows._parameters)
-        for expression in (*(column.expression for column in self.selected), *self.order):
+        for expression in self._outputs:
             self.results.check(expression)
-        if self.having is not None:
-            self.results.check(self.having)
 
     def _aggregate_call(self, node: syntax.Call) -> AggregateCall:
         """Validate and plan an aggregate call, raising `SqlError` if its arguments are invalid."""
@@ -482,14 +506,21 @@ class Plan:
         for argument in columns:
             self._reject_aggregates(argument)
             types.append(self.rows.check(argument).sure_type)
+            if node.name in ("COUNT_IF", "BOOL_AND", "BOOL_OR") and types[0].name not in ("BOOLEAN", "ANY"):
+                message = f"{node.name} takes a condition, such as ms > 100, not {types[0]}"
+                raise error_at(self.text, argument.at, argument.width, message)
             if about.takes_numbers and not types[-1].is_number and types[-1] not in (UNKNOWN, BOOLEAN):
                 message = f"{node.name} takes numbers, not {types[-1]}"
                 message += "; convert strings with CAST(... AS DOUBLE)" if types[-1] == STRING else ""
                 raise error_at(self.text, argument.at, argument.width, message)
         about = about.for_call(types, values)
-        if node.name == "COUNT_IF" and types[0] not in (BOOLEAN, UNKNOWN):
-            message = f"COUNT_IF takes a condition, such as ms > 100, not {types[0]}"
-            raise error_at(self.text, columns[0].at, columns[0].width, message)
+        if node.order_by:
+            argument = with_sort_keys(node)
+            self._reject_aggregates(argument)
+            self.rows.check(argument)
+            return AggregateCall(
+                about, OrderedStrings(about.make(col, *values), node.order_by), (argument,), STRING
+            )
         compares = about.compares or (about.columns == 2 and not about.takes_numbers)
         if compares and types[-1].name in ("MAP", "STRUCT"):
             message = f"{node.name} cannot order {types[-1].name} values; use one of their fields"
@@ -514,7 +545,8 @@ class Plan:
         for part in (part for node in nodes for part in parts_of(node)):
             if isinstance(part, syntax.Over):
                 message = (
-                    "OVER is allowed only in SELECT and ORDER BY, and cannot be nested; move it to a subquery"
+                    "OVER is allowed only in SELECT, QUALIFY and ORDER BY, and cannot be nested; "
+                    "move it to a subquery"
                 )
                 raise error_at(self.text, part.at, part.width, message)
 
@@ -532,7 +564,7 @@ class Plan:
         if self.is_grouped:
             expressions = [*self.groups, *(argument for call in self.calls for argument in call.arguments)]
         else:
-            expressions = [*(column.expression for column in self.selected), *self.order]
+            expressions = self._outputs
         return expressions if self.query.where is None else [self.query.where, *expressions]
 
 
@@ -600,8 +632,8 @@ def is_repeatable(condition: syntax.Expression) -> bool:
 
 def _with_merged_columns(columns: list[ResultColumn], query: syntax.Query) -> list[ResultColumn]:
     """Give the left one of each pair of USING columns the value from the side that is present, and drop the other."""
-    for join in query.joins:
-        alias = (join.source.alias or join.source.name).upper()
+    for number, join in enumerate(query.joins, 2):
+        alias = (join.source.alias or join.source.name or f"query_{number}").upper()
         sources = [(column.source or "").upper() for column in columns]
         earlier = columns[: sources.index(alias)] if alias in sources else []
         for name in join.using:

@@ -95,9 +95,12 @@ def _name_at(text: str, query: syntax.Query, error: SqlError) -> str | None:
     """Return the name of the column reference that an error points at, if any."""
     lines = text.split("\n")[: (error.line or 1) - 1]
     at = sum(map(len, lines)) + len(lines) + (error.column or 0) - 1
-    return next(
-        (part.name for part in parts_of(query) if isinstance(part, syntax.Name) and part.at == at), None
-    )
+    parts = list(parts_of(query))
+    name = next((part for part in parts if isinstance(part, syntax.Name) and part.at == at), None)
+    if name is None:
+        return None
+    sources = {(part.alias or part.name).upper() for part in parts if isinstance(part, syntax.TableReference)}
+    return name.name if name.source is None or name.among or name.source.upper() in sources else name.source
 
 
 def is_misspelling(name: str, columns: Iterable[str]) -> bool:

@@ -51,6 +51,7 @@ class Scope:
             known
             for source, known in self._by_name.get(name.name.upper(), [])
             if name.source is None or (source or "").upper() == name.source.upper()
+            if not name.among or source is None or source.upper() in name.among
         ]
 
     @property
@@ -66,6 +67,10 @@ class Scope:
         """Return whether a name matches any column."""
         return bool(self._matches(name))
 
+    def has_fields(self, column: str) -> bool:
+        """Return whether there is a column with this name whose values can have fields."""
+        return any(known.type.name in ("STRUCT", "MAP", ANY) for known in self._matches(syntax.Name(column)))
+
     def find(self, name: syntax.Name) -> ScopeColumn:
         """Resolve a column reference.
 
@@ -73,10 +78,10 @@ class Scope:
             SqlError: The column is ambiguous or unknown. The message lists the available columns.
         """
         found = self._matches(name)
-        if not found and name.source is not None:  # Users often write `address.city` for `address->city`.
-            holders = self._by_name.get(name.source.upper())
-            if holders and holders[0][1].type.name in ("STRUCT", "MAP", ANY):
-                raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
+        if not found and name.source is not None and self.has_fields(name.source):
+            raise self.error(name, f"{name.source} is a column: write {name.source}->{name.name}")
+        if not found and name.source is None and name.among:
+            raise self.error(name, f"no source on the left of this JOIN has a column {name.name!r}")
         if len(found) > 1:  # Prefer the name whose case matches exactly.
             found = [known for known in found if known.name == name.name] or found
         if len(found) > 1 and len({known.source for known in found}) > 1:

@@ -353,6 +353,46 @@ class Variance(_Moments):
         return state[3] / (state[0] - 1) if state[0] > 1 else None
 
 
+class PopulationDeviation(Deviation):
+    name = "stddev_pop"
+
+    def result(self, state: list[float]) -> float:
+        return math.sqrt(state[3] / state[0])
+
+
+class PopulationVariance(Variance):
+    name = "var_pop"
+
+    def result(self, state: list[float]) -> float:
+        return state[3] / state[0]
+
+
+class AllTrue(Aggregate):
+    """BOOL_AND. The state is [true values, all values], so that rows can be retracted."""
+
+    name = "bool_and"
+    commutes = True
+
+    def gather(self, values: list[SqlValue]) -> list[int]:
+        return [sum(map(bool, values)), len(values)]
+
+    def join(self, state: list[int] | None, partial: list[int]) -> list[int]:
+        return partial if state is None else [state[0] + partial[0], state[1] + partial[1]]
+
+    def remove(self, state: list[int] | None, partial: list[int]) -> list[int]:
+        return self.join(state, [-count for count in partial])
+
+    def result(self, state: list[int]) -> bool | None:
+        return state[0] == state[1] if state[1] else None
+
+
+class AnyTrue(AllTrue):
+    name = "bool_or"
+
+    def result(self, state: list[int]) -> bool | None:
+        return state[0] > 0 if state[1] else None
+
+
 class Percentile(Aggregate):
     """A percentile, interpolated linearly between adjacent values unless `is_discrete` is true."""
 

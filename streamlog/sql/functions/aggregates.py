@@ -261,6 +261,10 @@ AGGREGATES: Final[dict[str, SqlAggregate]] = {
     "CORRELATION": _statistic(accumulators.Correlation, columns=2),
     # Aggregates from other SQL dialects.
     "VARIANCE": _statistic(accumulators.Variance),
+    "VAR_POP": _statistic(accumulators.PopulationVariance),
+    "STDDEV_POP": _statistic(accumulators.PopulationDeviation),
+    "BOOL_AND": SqlAggregate(accumulators.AllTrue, BOOLEAN, takes_numbers=True),
+    "BOOL_OR": SqlAggregate(accumulators.AnyTrue, BOOLEAN, takes_numbers=True),
     "MEDIAN": SqlAggregate(lambda of: accumulators.Percentile(of, 0.5), DOUBLE, takes_numbers=True),
     "PERCENTILE": SqlAggregate(accumulators.Percentile, DOUBLE, takes_numbers=True, **_PART),
     "PERCENTILE_DISC": SqlAggregate(
@@ -287,5 +291,7 @@ AGGREGATES.update(
         ("LISTAGG", "STRING_AGG"), ("STDDEV_SAMPLE", "STDDEV_SAMP"),
     )
 )  # fmt: skip
+REPLACEABLE: Final = ("VAR_POP", "STDDEV_POP", "BOOL_AND", "BOOL_OR")
+"""The aggregates that a user-defined function replaces, because programs for earlier releases can use these names."""
 
-__all__ = ["AGGREGATES", "COUNT_ROWS", "SqlAggregate", "col", "numbers_only"]
+__all__ = ["AGGREGATES", "COUNT_ROWS", "REPLACEABLE", "SqlAggregate", "col", "numbers_only"]

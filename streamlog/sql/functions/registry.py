@@ -27,6 +27,7 @@ from streamlog.sql.functions import (
     time_functions,
     urls,
 )
+from streamlog.sql.functions.other_dialects import EQUIVALENTS
 from streamlog.sql.functions.signatures import Definitions, Implementation, TypeRule, first_type
 from streamlog.sql.functions.types import BIGINT, BYTES, UNKNOWN, SqlType
 from streamlog.sql.semantics import Semantics
@@ -221,6 +222,8 @@ def built_in_name(name: str) -> str | None:
 
 def unknown_function(name: str, others: Iterable[str] = ()) -> str:
     """Return the error message for an unknown function. `others` are additional names to suggest."""
+    if name in EQUIVALENTS:
+        return f"there is no function {name}; write {EQUIVALENTS[name]}"
     near = closest(name.upper(), [*FUNCTIONS, *SYNONYMS, *others])
     return f"there is no function {name}" + (
         f"; did you mean {near}?" if near else "; SHOW FUNCTIONS lists them"

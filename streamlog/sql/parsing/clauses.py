@@ -83,6 +83,18 @@ def _check_continuous(text: str, query: Query, is_push: bool) -> None:
     for part in parts_of(query):
         if isinstance(part, TableReference) and part.is_topic:
             raise error_at(text, part.at, part.width, "TOPIC 'name' is allowed only in a pull query")
+        if isinstance(part, Query) and (clause := part.qualify or next(iter(part.distinct_on), None)):
+            message = (
+                f"{'QUALIFY' if part.qualify else 'DISTINCT ON'} is not supported in a persistent or push query; "
+                "select a window function such as ROW_NUMBER() OVER (...) in a subquery, and use WHERE"
+            )
+            raise error_at(text, clause.at, clause.width, message)
+        if isinstance(part, Call) and part.order_by:
+            message = (
+                "ORDER BY in STRING_AGG is not supported in a persistent or push query; "
+                "write ARRAY_JOIN(ARRAY_SORT(COLLECT_LIST(column)), ',')"
+            )
+            raise error_at(text, part.at, part.width, message)
         if isinstance(part, Exists):
             message = (
                 "EXISTS is allowed only in a pull query; write column IN (SELECT column FROM ...), and for "

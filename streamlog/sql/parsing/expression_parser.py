@@ -16,7 +16,6 @@ from streamlog.sql.parsing.unsupported import unsupported_near
 from streamlog.sql.syntax import (
     Between,
     Binary,
-    Call,
     Case,
     Cast,
     Expression,
@@ -61,7 +60,7 @@ BINDING: Final = {
     "OR": 1, "AND": 2,
     "=": 4, "==": 4, "<>": 4, "!=": 4, "<": 4, "<=": 4, ">": 4, ">=": 4, "BETWEEN": 4, "IN": 4, "LIKE": 4, "ILIKE": 4,
     "IS": 4, "NOT": 4, "||": 5, "+": 6, "-": 6, "*": 7, "/": 7, "%": 7, "[": 9, "->": 9, "->>": 9,
-    "::": 9,
+    "::": 9, ".": 9,
 }  # fmt: skip
 CLAUSES: Final = ("WINDOW", "WHERE", "GROUP", "PARTITION", "HAVING", "ORDER", "EMIT", "LIMIT", "OFFSET")
 JOINS: Final = ("JOIN", "INNER", "LEFT", "RIGHT", "FULL", "CROSS")
@@ -206,7 +205,7 @@ class ExpressionParser:
             index = self._expression()
             self._need("]")
             return Item(left, index, at=at, width=width)
-        if sign in ("->", "->>"):
+        if sign in ("->", "->>", "."):
             return self._field(left, sign, at, width)
         if sign == "BETWEEN":
             low = self._expression(4)
@@ -240,7 +239,7 @@ class ExpressionParser:
             self._place += 1
         name = word.text if word.kind == "text" else "*" if self._take("*") else self._name("a field")
         found = Field(left, name, at=at, width=width)
-        return found if sign == "->" else Cast(found, Type("STRING"), at=at, width=width)
+        return found if sign != "->>" else Cast(found, Type("STRING"), at=at, width=width)
 
     def _begin(self) -> Expression:
         """Parse a primary or prefix expression, dispatching on its first token."""
@@ -266,13 +265,11 @@ class ExpressionParser:
             name = word.text.upper()
             if self._is("DISTINCT"):
                 name = phrases.distinct(self, name)
-            return phrases.call_suffixes(
-                self, Call(name, phrases.arguments_of(self, name), at=at, width=width)
-            )
+            return phrases.call_suffixes(self, phrases.call_of(self, name, at, width))
         if word.text.upper() == "KSQL" and self._is(".") and self._is_call(1):
             self._place += 3
             name = f"KSQL.{self._words[self._place - 2].upper}"
-            return Call(name, phrases.arguments_of(self, name), at=at, width=width)
+            return phrases.call_of(self, name, at, width)
         if self._take("."):
             if self._take("*"):
                 return Star(word.text, at=at, width=width)

@@ -23,6 +23,7 @@ from streamlog.sql.functions.timestamps import Months, interval_of
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed
 from streamlog.sql.syntax import (
+    RESULT_CLAUSES,
     Binary,
     Call,
     Case,
@@ -35,6 +36,7 @@ from streamlog.sql.syntax import (
     Node,
     Order,
     Over,
+    Parameter,
     Query,
     Star,
     Subquery,
@@ -46,6 +48,7 @@ if TYPE_CHECKING:
 
 _MS: Final = timedelta(milliseconds=1)
 _FLOOR_UNITS: Final = ("YEAR", "QUARTER", "MONTH", "DAY", "HOUR", "MINUTE", "SECOND")
+STRING_AGGREGATES: Final = ("STRING_AGG", "STRING_AGG_DISTINCT", "GROUP_CONCAT", "LISTAGG")
 _OF_DISTINCT: Final = {
     "COUNT": "COUNT_DISTINCT", "SUM": "SUM_DISTINCT", "AVG": "AVG_DISTINCT", "STRING_AGG": "STRING_AGG_DISTINCT",
     "LISTAGG": "STRING_AGG_DISTINCT", "COLLECT_LIST": "COLLECT_SET", "ARRAY_AGG": "COLLECT_SET", "MIN": "MIN",
@@ -53,36 +56,44 @@ _OF_DISTINCT: Final = {
 }  # fmt: skip
 
 
-def arguments_of(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
-    """Parse the arguments of a function call, and consume the closing parenthesis."""
+def call_of(parser: ExpressionParser, name: str, at: int, width: int) -> Call:
+    """Parse the arguments of a function call and any ORDER BY, and consume the closing parenthesis."""
+    call, word = Call(name, _arguments(parser, name), at=at, width=width), parser._word
+    if parser._take("ORDER"):
+        if name not in STRING_AGGREGATES:
+            message = (
+                f"ORDER BY in a call of {name} is not supported; use STRING_AGG or ARRAY_SORT, or sort the "
+                "rows in a subquery of a pull query"
+            )
+            raise error_at(parser._text, word.at, word.width, message)
+        parser._need("BY")
+        call = replace(call, order_by=parser._list(parser._order))
+        if isinstance(last := call.order_by[-1].expression, (Literal, Parameter)):
+            message = "a constant has no order; write STRING_AGG(value, separator ORDER BY column)"
+            raise error_at(parser._text, last.at, last.width, message)
+    if not parser._take(")"):
+        parser._fail([")"] if parser._is(",") else [",", ")"])
+    return call
+
+
+def _arguments(parser: ExpressionParser, name: str) -> tuple[Expression, ...]:
     if name == "EXTRACT" and parser._words[parser._place + 1].upper == "FROM":
         unit = parser._name("a field such as YEAR")
         parser._need("FROM")
-        given: tuple[Expression, ...] = (Literal(unit), parser._expression())
-        parser._need(")")
-        return given
+        return Literal(unit), parser._expression()
     if name == "POSITION":
         part = parser._expression(4)
         parser._need("IN")
-        given = (part, parser._expression())
-        parser._need(")")
-        return given
-    if parser._take(")"):
+        return part, parser._expression()
+    if parser._is(")"):
         return ()
-    given = (parser._expression(),)
+    given: tuple[Expression, ...] = (parser._expression(),)
     while word := parser._take(",", *(("FROM", "FOR") if name in ("SUBSTRING", "SUBSTR") else ())):
         if word == "," and parser._is(")"):
             parser._fail(["another argument after the comma"])
         if word == "FOR" and len(given) == 1:
             given = (*given, Literal(1))
         given = (*given, parser._expression())
-    if parser._is("ORDER"):
-        message = (
-            "ORDER BY in a function call is not supported; use ARRAY_SORT, or sort the rows in a subquery of a "
-            "pull query"
-        )
-        raise error_at(parser._text, parser._word.at, parser._word.width, message)
-    parser._need(",", ")") if not parser._is(")") else parser._need(")")
     if name in TAKE_UNITS and isinstance(given[0], Name) and given[0].source is None:
         return Literal(given[0].name, at=given[0].at, width=given[0].width), *given[1:]
     if name == "TOPK" and len(given) > 2:
@@ -153,6 +164,9 @@ def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
             else Case(None, ((condition, argument),), None)
             for number, argument in enumerate(arguments)
         )
+    if call.order_by and parser._is("OVER"):
+        message = "ORDER BY in a window function's arguments is not supported; move it into OVER (...)"
+        raise error_at(parser._text, call.at, call.width, message)
     if parser._is("OVER") and parser._is_call():
         parser._need("OVER")
         return over_definition(parser, Over(name, arguments, at=call.at, width=call.width))
@@ -160,7 +174,7 @@ def call_suffixes(parser: ExpressionParser, call: Call) -> Call | Over:
         parser._need("OVER")
         parser._uses_named_windows = True
         return Over(name, arguments, window=parser._name(), at=call.at, width=call.width)
-    return call if arguments is call.arguments else Call(name, arguments, at=call.at, width=call.width)
+    return replace(call, arguments=arguments)
 
 
 def over_definition(parser: ExpressionParser, made: Over) -> Over:
@@ -278,15 +292,25 @@ def without_using(query: Query) -> Query:
     resolves to the COALESCE of both sides.
     """
     sources = [query.source, *(join.source for join in query.joins)]
-    names = [source.alias or source.name for source in sources]
+    names = [source.alias or source.name or f"query_{number}" for number, source in enumerate(sources, 1)]
     merged: dict[str, Expression] = {}
+
+    def change(node: Node) -> Expression | None:
+        if isinstance(node, Name) and node.source is None:
+            return _spelled(merged.get(node.name.upper()), node.name)
+        return node if isinstance(node, Subquery) else None
+
+    def in_condition(node: Node) -> Expression | None:
+        is_other = isinstance(node, Name) and not any(node.name in join.using for join in query.joins)
+        return None if is_other else change(node)
+
     joins = []
     for number, join in enumerate(query.joins, 1):
-        on = join.on
+        on, earlier = changed(join.on, in_condition), tuple(map(str.upper, names[:number]))
         for name in join.using:
             right = Name(name, names[number], at=join.at, width=join.width)
             left = _spelled(merged.get(name.upper()), name) or Name(
-                name, names[0] if number == 1 else None, at=join.at, width=join.width
+                name, names[0] if number == 1 else None, among=earlier, at=join.at, width=join.width
             )
             on = Binary(
                 "AND",
@@ -299,11 +323,6 @@ def without_using(query: Query) -> Query:
             merged[name.upper()] = both.get(join.kind, left)
         joins.append(replace(join, on=on))
 
-    def change(node: Node) -> Expression | None:
-        if isinstance(node, Name) and node.source is None:
-            return _spelled(merged.get(node.name.upper()), node.name)
-        return node if isinstance(node, Subquery) else None
-
     select = tuple(
         replace(
             item,
@@ -312,9 +331,7 @@ def without_using(query: Query) -> Query:
         )
         for item in query.select
     )
-    fields = {
-        name: changed(getattr(query, name), change) for name in ("where", "group_by", "having", "order_by")
-    }
+    fields = {name: changed(getattr(query, name), change) for name in ("where", *RESULT_CLAUSES)}
     return replace(query, joins=tuple(joins), select=select, **fields)
 
 

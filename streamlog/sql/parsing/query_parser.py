@@ -35,7 +35,7 @@ JOINS_MAX: Final = 256
 CHAIN_MAX: Final = 200
 """The maximum number of WITH queries of which each reads the one before."""
 SET_OPERATORS: Final = ("UNION", "EXCEPT", "INTERSECT")
-_OF_ROWS: Final = ("select", "source", "joins", "window", "where", "group_by", "having")
+_OF_ROWS: Final = ("select", "source", "joins", "window", "where", "group_by", "having", "qualify")
 """The clauses that are evaluated before DISTINCT."""
 
 
@@ -99,12 +99,14 @@ class QueryParser(ExpressionParser):
         is_grouped = bool(query.group_by)
         query = time_windows.with_group_window(self._text, query)
         if query.is_distinct and (
-            is_grouped or any(isinstance(part, Over) for item in query.select for part in parts_of(item))
+            is_grouped
+            or query.qualify
+            or any(isinstance(part, Over) for item in query.select for part in parts_of(item))
         ):
             place: dict[str, Any] = {"at": query.at, "width": query.width}
             rows = {name: getattr(query, name) for name in _OF_ROWS}
             source = TableReference("", None, Query(**rows, **place), **place)
-            rows = dict.fromkeys(("window", "where", "having"), None) | {
+            rows = dict.fromkeys(("window", "where", "having", "qualify"), None) | {
                 "joins": (),
                 "group_by": (),
                 "source": source,
@@ -141,8 +143,10 @@ class QueryParser(ExpressionParser):
             return _united(begin, self._subquery(begin).query, ())
         self._need("SELECT")
         query: dict[str, Any] = {"is_distinct": self._take("DISTINCT") is not None}
-        if query["is_distinct"] and self._is("ON"):
-            self._fail(["an expression"])
+        if query["is_distinct"] and self._take("ON"):
+            self._need("(")
+            query = {"distinct_on": self._list(self._expression)}
+            self._need(")")
         select = self._list(self._selected)
         if self._take("FROM"):
             source = self._source()
@@ -166,7 +170,10 @@ class QueryParser(ExpressionParser):
         if self._take("HAVING"):
             query["having"] = self._expression()
         named = self._list(self._named_window) if self._is_named_window() and self._take("WINDOW") else ()
+        if self._take("QUALIFY"):
+            (query["qualify"],) = self._with_windows((self._expression(),), dict(named))
         select = self._with_windows(select, dict(named))
+        query["distinct_on"] = self._with_windows(query.get("distinct_on", ()), dict(named))
         return Query(select, source, tuple(joins), window, at=begin.at, width=begin.width, **query)
 
     def _is_named_window(self) -> bool:
@@ -186,7 +193,7 @@ class QueryParser(ExpressionParser):
                 return node if isinstance(node, Query) else None
             if node.window.upper() not in named:
                 message = (
-                    f"there is no window {node.window!r} here; only the select list can use one, after "
+                    f"there is no window {node.window!r} here; only the select list and QUALIFY can use one, after "
                     f"WINDOW {node.window} AS (...) has been added to the query"
                 )
                 raise error_at(self._text, node.at, node.width, message)
@@ -260,9 +267,28 @@ class QueryParser(ExpressionParser):
     def _alias(self) -> str | None:
         if self._take("AS"):
             return self._name("an alias")
-        if self._is_as_of() or (self._is("RETENTION") and self._words[self._place + 1].kind == "number"):
-            return None
-        return self._name() if self._is_name() else None
+        return self._name() if self._is_alias() and not self._is_qualify() else None
+
+    def _is_alias(self, ahead: int = 0) -> bool:
+        """Return whether the current token, or a later one, is a name that starts no clause, except for QUALIFY."""
+        if not self._is_name(ahead):
+            return False
+        word, after = self._words[self._place + ahead : self._place + ahead + 2]
+        return (word.upper, after.upper or after.kind) not in (
+            ("FOR", "SYSTEM_TIME"),
+            ("RETENTION", "number"),
+        )
+
+    def _is_qualify(self) -> bool:
+        """Return whether QUALIFY and a condition follow. The word is not reserved, so it can also be an alias."""
+        if not self._is("QUALIFY"):
+            return False
+        after = self._words[self._place + 1]
+        if after.upper == "(":  # The alias of a subquery can have a list of column names.
+            return not (self._is_name(2) and self._words[self._place + 3].upper in (",", ")"))
+        if after.upper in ("LEFT", "RIGHT"):
+            return self._is_call(1)
+        return self._is_alias(1) or after.kind in ("number", "text") or after.upper in ("?", "-", "+")
 
     def _is_as_of(self) -> bool:
         return self._is("FOR") and self._words[self._place + 1].upper == "SYSTEM_TIME"

@@ -17,7 +17,18 @@ from msgspec.structs import replace
 
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of
-from streamlog.sql.syntax import Binary, Call, Expression, Literal, Name, Node, Query, TableReference, Window
+from streamlog.sql.syntax import (
+    RESULT_CLAUSES,
+    Binary,
+    Call,
+    Expression,
+    Literal,
+    Name,
+    Node,
+    Query,
+    TableReference,
+    Window,
+)
 
 if TYPE_CHECKING:
     from streamlog.sql.parsing.query_parser import QueryParser
@@ -150,8 +161,7 @@ def with_group_window(text: str, query: Query) -> Query:
         select=select,
         window=window,
         group_by=tuple(expression for expression in query.group_by if expression is not call),
-        having=changed(query.having, bound),
-        order_by=changed(query.order_by, bound),
+        **{name: changed(getattr(query, name), bound) for name in RESULT_CLAUSES if name != "group_by"},
     )
 
 

@@ -22,8 +22,6 @@ _FORMS: Final = {
     ),
     r"LATERAL|(CROSS|OUTER) APPLY": f"use a correlated subquery in the select list, or {_BY_EXPLODE}",
     r"UNNEST(?= \()": _BY_EXPLODE,
-    r"QUALIFY": "select the window function in a subquery, and use WHERE",
-    r"DISTINCT ON": f"{_BY_SUBQUERY}, and keep number 1",
     r"(EXCEPT|INTERSECT) ALL": f"{_BY_SUBQUERY} on each side, and omit ALL",
     r"WITH RECURSIVE": "JOIN the source once for each level, or repeat the query from Python",
     r"GROUPING SETS|WITH ROLLUP": _BY_UNION,

@@ -60,7 +60,7 @@ class Correlation(msgspec.Struct):
             return None
 
         by_all = [getattr(item, "name", "").upper() for item in query.group_by] == ["ALL"]
-        clauses = [*query.select, *query.order_by, *filter(None, [query.having])]
+        clauses = [*query.select, *query.order_by, *filter(None, [query.having, query.qualify])]
         is_grouped = query.group_by or any(is_aggregate(part) for item in clauses for part in parts_of(item))
         added = [syntax.Selected(key, f"key {number}") for number, key in enumerate(keys)]
         having = query.having
@@ -78,6 +78,8 @@ class Correlation(msgspec.Struct):
             having=having,
             group_by=(*query.group_by, *keys) if is_grouped and not by_all else query.group_by,
             order_by=changed(query.order_by, partitioned),
+            qualify=changed(query.qualify, partitioned),
+            distinct_on=(*changed(query.distinct_on, partitioned), *keys) if query.distinct_on else (),
             limit=None,
             offset=0,
         )
@@ -105,7 +107,7 @@ class OuterReferences:
         for tree, own in (
             ((query.where, *(join.on for join in query.joins)), set()),
             (query.select, bounds),
-            ((query.group_by, query.having, query.order_by), results | bounds),
+            (tuple(getattr(query, name) for name in syntax.RESULT_CLAUSES), results | bounds),
         ):
             for name in self._names_in(tree):
                 if name.source is not None or name.name.upper() not in own:

@@ -24,6 +24,10 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
 from streamlog.errors import IllegalStateError
 from streamlog.sql import syntax
+from streamlog.sql.columns.time_strings import (
+    is_time_string,
+    spelling_range,
+)
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.tree_transforms import conditions_of
@@ -143,7 +147,10 @@ class MaterializedTable:
             since_ms, until_ms = self._span()
             if since_ms < view.kept_since_ms:
                 return None
-        keys, states = view.written(*self._range(), since_ms, until_ms)
+        for start, end in self._ranges():
+            keys, states = view.written(start, end, since_ms, until_ms)
+            if keys:
+                break
         return keys, self._results(_Batch(keys, states))  # type: ignore[arg-type]
 
     def _value(self, comparison: _Compared) -> Any:
@@ -153,8 +160,11 @@ class MaterializedTable:
             else comparison.value.value
         )
 
-    def _range(self) -> tuple[bytes, bytes | None]:
-        """Return the range of keys that can match the conditions. The end is exclusive."""
+    def _ranges(self) -> Iterator[tuple[bytes, bytes | None]]:
+        """Yield the range of keys that can match the conditions. The end is exclusive.
+
+        A key with a time string is followed by the range of its other spellings, to read if the key does not exist.
+        """
         values: dict[int, Any] = {}
         start, end = b"", None
         for comparison in self._compared:
@@ -166,16 +176,26 @@ class MaterializedTable:
                 values[number] = value if type == "ANY" else cast(value, self._types[number])
             # Strings sort in the same order as their UTF-8 bytes.
             elif type == "STRING" and len(self._types) == 1 and isinstance(value, str):
+                if is_time_string(value):
+                    value = spelling_range(value)[comparison.sign in ("<", "<=")]
                 limit = value.encode() + b"\0" * (comparison.sign in (">", "<="))
                 if comparison.sign in (">", ">="):
                     start = max(start, limit)
                 else:
                     end = limit if end is None else min(end, limit)
         if len(values) < len(self._types):
-            return start, end
+            yield start, end
+            return
         several = [values[number] for number in range(len(self._types))]
         key = written_key(several[0] if len(several) == 1 else several)
-        return key, key + b"\0"
+        yield key, key + b"\0"
+        if (time := next(filter(is_time_string, several), None)) is not None:
+            before = several[: several.index(time)]
+            start, end = (
+                written_key(day) if len(several) == 1 else written_key([*before, day]).removesuffix(b'"]')
+                for day in spelling_range(time)
+            )
+            yield start, end
 
     def _span(self) -> tuple[int, int | None]:
         """Return the range of window start times that can match the conditions. The end is exclusive."""

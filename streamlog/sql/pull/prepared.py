@@ -12,11 +12,16 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog.sql import syntax
+from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import ParameterValues
+from streamlog.sql.columns.time_strings import (
+    is_time_string,
+)
 from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import CatalogueEntry
+from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
 from streamlog.sql.pull.sources import ask, depends
@@ -53,7 +58,7 @@ class PreparedQueries:
             SqlError: The query is invalid or cannot be evaluated.
         """
         types = [type_of_parameter(value) if type(value) is Decimal else type(value) for value in parameters]
-        kind = (text, query.at, query.limit, query.offset, *types)
+        kind = (text, query.at, query.limit, query.offset, *types, *map(is_time_string, parameters))
         ready = self._kept.pop(kind, None)  # Remove it while in use so that no other thread shares it.
         if ready is None or not self._is_right(ready):
             ready = self._made_ready(text, query, ParameterValues(parameters))
@@ -92,6 +97,8 @@ class PreparedQueries:
         if table is None:
             return None
         end = context.catalogue.end
+        columns = ExpressionEvaluator(text, table.columns, parameters, source.alias or name)
+        query = with_dotted_fields(query, [columns.scope()])
         table = table.narrowed(query.where, parameters)
         question = PullQuery(text, query, table, parameters, syntax.Name("rowtime"))
         if parameters.are_fixed:

@@ -28,7 +28,7 @@ from streamlog.sql.columns.plan import (
 )
 from streamlog.sql.columns.ranges import Ranges, Seekable, ranges_of
 from streamlog.sql.columns.scan import Scan
-from streamlog.sql.columns.sort import GroupKeys, ordered
+from streamlog.sql.columns.sort import GroupKeys, keys_of, ordered
 from streamlog.sql.columns.window_functions import over, with_common_type
 from streamlog.sql.columns.window_tables import check_time
 from streamlog.sql.functions.types import SqlType
@@ -41,6 +41,7 @@ from streamlog.sql.typedefs import Block, Column, Parameters
 
 Chunk = tuple[int, list[Column]]
 """A number of result rows, and their columns."""
+_BUFFERED_ROWS: Final = 50_000
 _EXPLODED_ROWS: Final = 256
 """The number of input rows that are exploded at a time. Each can become many rows."""
 
@@ -119,13 +120,14 @@ class PullQuery:
             self._exploded.type_of(text, column.expression, plan.results.check(column.expression).type)
             for column in shown
         ]
-        self._expressions = [*(column.expression for column in shown), *plan.order]
+        self._expressions = [*(column.expression for column in shown), *plan.distinct_on, *plan.order]
         inputs = plan.inputs if query.where is None else plan.inputs[1:]
         self._used = plan.rows.used([*inputs, *([time] if query.window is not None else [])])
         self._overs: list[syntax.Over] = []
         """The window function calls (OVER), which are computed before the other expressions."""
         self._results = plan.results
-        if any(
+        self._qualify: syntax.Expression | None = changed(plan.qualify, self._column_of)
+        if self._overs or any(
             isinstance(part, syntax.Over) for expression in self._expressions for part in parts_of(expression)
         ):
             if self._exploded.cubes:
@@ -173,8 +175,10 @@ class PullQuery:
         """Replace a window function call with a reference to the column that will hold its results."""
         if not isinstance(node, syntax.Over):
             return None
-        self._overs.append(with_common_type(node, lambda part: self._plan.results.check(part).type))
-        return syntax.Name(f"over {len(self._overs) - 1}", at=node.at, width=node.width)
+        call = with_common_type(node, lambda part: self._plan.results.check(part).type)
+        if call not in self._overs:  # An alias repeats its call.
+            self._overs.append(call)
+        return syntax.Name(f"over {self._overs.index(call)}", at=node.at, width=node.width)
 
     def bind(self, parameters: Parameters) -> None:
         """Bind new values to the `?` placeholders. They must have the same types as the original values.
@@ -189,7 +193,8 @@ class PullQuery:
     def restrict(self, ranges: Mapping[int, Ranges]) -> None:
         """Pass ranges of result columns, by position, on to the table if its rows map directly to result rows."""
         query, plan = self._query, self._plan
-        if plan.is_grouped or self._overs or self._exploded.cubes or query.limit is not None or query.offset:
+        omits_rows = query.limit is not None or query.offset or query.distinct_on
+        if plan.is_grouped or self._overs or self._exploded.cubes or omits_rows:
             return
         for position, some in ranges.items():
             expression = self._expressions[position]
@@ -209,7 +214,11 @@ class PullQuery:
         expressions = [self._expressions[position] for position in positions]
         expressions += self._expressions[len(self.names) :]
         end = None if query.limit is None else query.offset + query.limit
-        chunks = self._sorted(expressions, end) if query.order_by else self._evaluated(expressions)
+        if query.distinct_on:
+            keys = slice(len(positions), len(positions) + len(query.distinct_on))
+            chunks = iter([first_rows(self._evaluated(expressions), len(expressions), keys, query.order_by)])
+        else:
+            chunks = self._sorted(expressions, end) if query.order_by else self._evaluated(expressions)
         seen = 0
         for count, columns in chunks:
             low, high = max(0, query.offset - seen), count if end is None else min(count, end - seen)
@@ -302,6 +311,7 @@ class PullQuery:
             except (TypeError, ValueError) as error:
                 raise error_at(plan.text, call.at, call.width, f"{call.name}: {error}") from error
             block[f"over {number}"] = column
+        count, block = self._satisfying(self._qualify, count, block)
         return [(count, block)] if count else []
 
     def _groups(self) -> tuple[int, Block]:
@@ -311,9 +321,12 @@ class PullQuery:
         while keys is not None:
             count, block = grouped(plan, chosen_rows(plan, self._table, self._used), keys, self._time)
             keys = keys.mixed()
-        if plan.having is None:
+        return self._satisfying(plan.having, count, block)
+
+    def _satisfying(self, condition: syntax.Expression | None, count: int, block: Block) -> tuple[int, Block]:
+        if condition is None:
             return count, block
-        mask = plan.results.mask(plan.having, block, count)
+        mask = self._results.mask(condition, block, count)
         return mask.count(True), {name: list(compress(column, mask)) for name, column in block.items()}
 
 
@@ -326,3 +339,38 @@ def concatenated(chunks: Iterable[Chunk], width: int) -> Chunk:
         for column, values in zip(columns, some, strict=True):
             column.extend(values)
     return total, [*columns]
+
+
+def first_rows(
+    chunks: Iterable[Chunk], width: int, keys: slice = slice(None), order: Sequence[syntax.Order] = ()
+) -> Chunk:
+    """Return the first row of each key, removing the others whenever the rows have doubled.
+
+    Args:
+        chunks: The rows.
+        width: The number of columns.
+        keys: The columns of the key.
+        order: The sort order, whose values are the last columns. Without one, rows keep their order.
+    """
+
+    def reduced(held: list[Chunk]) -> Chunk:
+        count, columns = concatenated(held, width)
+        if order:
+            count, columns = taken(columns, ordered(columns[-len(order) :], order))
+        firsts = dict(zip(reversed(keys_of(columns[keys], count)), reversed(range(count)), strict=True))
+        return taken(columns, sorted(firsts.values()))
+
+    held: list[Chunk] = []
+    distinct = total = 0
+    for chunk in chunks:
+        held.append(chunk)
+        total += chunk[0]
+        if total > 2 * distinct + _BUFFERED_ROWS:
+            held = [reduced(held)]
+            distinct = total = held[0][0]
+    return reduced(held)
+
+
+def taken(columns: Sequence[Column], rows: Sequence[int]) -> Chunk:
+    """Return the rows with the given indexes."""
+    return len(rows), [list(map(column.__getitem__, rows)) for column in columns]

@@ -14,6 +14,7 @@ from itertools import chain
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from streamlog.errors import SqlError
 from streamlog.sql import syntax
@@ -37,6 +38,7 @@ from streamlog.sql.functions.types import BOOLEAN, UNKNOWN
 from streamlog.sql.lexer import error_at
 from streamlog.sql.parsing.tree_transforms import changed, fingerprint, name_of, parts_of, with_case
 from streamlog.sql.pull.correlation import KeyedResult, OuterReferences, check_one_row, literal_of
+from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
@@ -51,6 +53,7 @@ _OF_NOW: Final = ("NOW", "CURRENT_DATE", "UNIX_TIMESTAMP", "UNIX_DATE")
 _UNORDERED: Final = (
     *("COUNT", "COUNT_IF", "COUNT_DISTINCT", "SUM", "SUM_DISTINCT", "AVG", "AVG_DISTINCT", "MIN", "MAX"),
     *("STDDEV_SAMP", "VARIANCE", "CORRELATION", "MEDIAN", "PERCENTILE", "PERCENTILE_DISC", "HISTOGRAM"),
+    *("STDDEV_POP", "VAR_POP", "BOOL_AND", "BOOL_OR"),
 )
 """Aggregates whose result does not depend on the order of the rows."""
 
@@ -77,7 +80,7 @@ def depends(query: syntax.Query) -> bool:
 
 def _depends_on_order(query: syntax.Query) -> bool:
     """Return whether the values in a result, as opposed to their order, depend on the order of joined rows."""
-    unordered = [AGGREGATES[name] for name in _UNORDERED]
+    unordered = [AGGREGATES.get(name) for name in _UNORDERED]
     return any(
         isinstance(part, syntax.Over)
         or (isinstance(part, syntax.Call) and AGGREGATES.get(part.name) not in (None, *unordered))
@@ -173,10 +176,11 @@ class _Statement:
     # -- planning --------------------------------------------------------------------------------------------
 
     def _planned(self, query: syntax.Query) -> PullQuery:
-        sources = self._sources_of(query)
+        query, sources = self._with_sources(query)
         return self._over(self._with_values(query, sources), sources)
 
-    def _sources_of(self, query: syntax.Query) -> _Sources:
+    def _with_sources(self, query: syntax.Query) -> tuple[syntax.Query, _Sources]:
+        """Resolve the sources of a query, and the names that refer to fields of their columns."""
         references = [query.source, *(join.source for join in query.joins)]
         tables = [self._table(source) for source in references]
         topics = [
@@ -186,7 +190,12 @@ class _Statement:
         names = [
             source.alias or source.name or f"query_{number}" for number, source in enumerate(references, 1)
         ]
-        return _Sources(references, names, tables, topics)
+        sources = _Sources([replace(source, windows=None) for source in references], names, tables, topics)
+        query = with_dotted_fields(
+            query, [rows.scope() for rows in (self._columns_of(sources), *self._outer)]
+        )
+        # The time of a window table function can be such a field too.
+        return query, replace(sources, references=[query.source, *(join.source for join in query.joins)])
 
     def _windowed(self, sources: _Sources) -> list[tuple[QueryInput, bool]]:
         """Apply the window table functions to the tables of the sources."""
@@ -325,7 +334,7 @@ class _Statement:
             operand, at, width = changed(node.operand, change), node.at, node.width
             if isinstance(cached, InValues):
                 return InSet(operand, cached, node.is_not, at=at, width=width)
-            cached = msgspec.structs.replace(cached, operand=operand)
+            cached = replace(cached, operand=operand)
             return syntax.Unary("NOT", cached, at=at, width=width) if node.is_not else cached
 
         select = []
@@ -336,13 +345,10 @@ class _Statement:
                 if expression == item.expression
                 else item.alias or name_of(item.expression, number)
             )
-            select.append(msgspec.structs.replace(item, expression=expression, alias=alias))
-        fields = {
-            name: changed(getattr(query, name), change)
-            for name in ("where", "group_by", "having", "order_by")
-        }
-        joins = tuple(msgspec.structs.replace(join, on=changed(join.on, change)) for join in query.joins)
-        return msgspec.structs.replace(query, select=tuple(select), joins=joins, **fields)
+            select.append(replace(item, expression=expression, alias=alias))
+        fields = {name: changed(getattr(query, name), change) for name in ("where", *syntax.RESULT_CLAUSES)}
+        joins = tuple(replace(join, on=changed(join.on, change)) for join in query.joins)
+        return replace(query, select=tuple(select), joins=joins, **fields)
 
     def _current_time(self, node: syntax.Node) -> syntax.Literal | None:
         if isinstance(node, syntax.Call) and not node.arguments:
@@ -354,8 +360,8 @@ class _Statement:
 
     def _evaluated(self, node: syntax.Subquery, kind: str) -> syntax.Literal | InValues | Lookup:
         """Execute a subquery. Its `kind` is "IN", "EXISTS" or "value"."""
-        sources = self._sources_of(node.query)
-        query = self._with_values(node.query, sources)
+        query, sources = self._with_sources(node.query)
+        query = self._with_values(query, sources)
         own = self._columns_of(sources)
         references = OuterReferences(self._text, own, self._outer)
         samples = [topic for topic in self._samples if topic in sources.topics]

@@ -10,15 +10,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import cached_property, reduce
 from itertools import chain
-from typing import Final
 
 from streamlog.sql.columns.ranges import Ranges
 from streamlog.sql.columns.sort import keys_of, representatives
 from streamlog.sql.functions.types import SqlType, common, either, needs_promotion, promoted
-from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated
+from streamlog.sql.pull.pull_query import Chunk, PullQuery, concatenated, first_rows, taken
 from streamlog.sql.typedefs import Block, Column
-
-_BUFFERED_ROWS: Final = 50_000
 
 
 class SingleRow:
@@ -64,11 +61,11 @@ class Subquery:
         for kind, query in self._others:
             other = self._chunks(query, positions)
             if kind in ("EXCEPT", "INTERSECT"):
-                left, right = _distinct(chunks, len(read)), _distinct(other, len(read))
+                left, right = first_rows(chunks, len(read)), first_rows(other, len(read))
                 chunks = [_compared(left, right, keeps_common=kind == "INTERSECT")]
             else:
                 chunks = chain(chunks, other)
-                chunks = [_distinct(chunks, len(read))] if kind == "UNION" else chunks
+                chunks = [first_rows(chunks, len(read))] if kind == "UNION" else chunks
         for count, columns in chunks:
             block = dict(zip(read, columns, strict=True))
             yield count, {name: block[name] for name in names}
@@ -111,33 +108,10 @@ def _may_have_averages(column: Column, type: SqlType) -> bool:
     )
 
 
-def _distinct(chunks: Iterable[Chunk], width: int) -> Chunk:
-    """Return the first occurrence of each row, removing duplicates whenever the rows have doubled."""
-    held: list[Chunk] = []
-    distinct = total = 0
-    for chunk in chunks:
-        held.append(chunk)
-        total += chunk[0]
-        if total > 2 * distinct + _BUFFERED_ROWS:
-            held = [_first_occurrences(concatenated(held, width))]
-            distinct = total = held[0][0]
-    return _first_occurrences(concatenated(held, width))
-
-
-def _first_occurrences(chunk: Chunk) -> Chunk:
-    count, columns = chunk
-    firsts = dict(zip(reversed(keys_of(columns, count)), reversed(range(count)), strict=True))
-    return _taken(columns, sorted(firsts.values()))
-
-
 def _compared(left: Chunk, right: Chunk, keeps_common: bool) -> Chunk:
     """Return the left rows that are also on the right, or those that are not."""
     count, columns = concatenated([left, right], len(left[1]))
     keys = keys_of(columns, count)
     on_right = set(keys[left[0] :])
     rows = [row for row in range(left[0]) if (keys[row] in on_right) is keeps_common]
-    return _taken(columns, rows)
-
-
-def _taken(columns: Sequence[Column], rows: Sequence[int]) -> Chunk:
-    return len(rows), [list(map(column.__getitem__, rows)) for column in columns]
+    return taken(columns, rows)

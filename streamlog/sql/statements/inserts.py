@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from itertools import product
+from math import isnan
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -38,9 +41,21 @@ if TYPE_CHECKING:
     from streamlog.sql.context import Context
 
 
+class Inserted(Rows):
+    """The result of INSERT ... VALUES, with the number of records in `written`."""
+
+    def __init__(self, written: int) -> None:
+        super().__init__([], [], f"wrote {written} records")
+        self.written = written
+
+
 def insert_values(context: Context, text: str, part: ScriptStatement, parameters: Parameters) -> Rows:
-    made = part.statement
-    assert isinstance(made, syntax.InsertValues)
+    assert isinstance(part.statement, syntax.InsertValues)
+    return insert_batch(context, text, part.statement, [parameters])
+
+
+def insert_batch(context: Context, text: str, made: syntax.InsertValues, batch: Iterable[Parameters]) -> Rows:
+    """Insert the rows of a statement for each set of parameters. If any row is invalid, write none."""
     target = find_written(context, text, made, made.name)
     entry = context.catalogue.find(made.name)
     if target.kind == "TABLE" and entry is not None and entry.query:
@@ -61,7 +76,7 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
         )
     encode, keys = target.encoder(), target.keys.names
     records = []
-    for row in made.rows:
+    for parameters, row in product(batch, made.rows):
         if len(row) != len(names):
             raise error_at(text, row[0].at, row[0].width, f"{len(row)} values for {len(names)} columns")
         values: dict[str, Any] = {}
@@ -70,13 +85,22 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
             assert name is not None
             type = types.get(name, TIMESTAMP)
             found = value_of(text, value, parameters, type)
+            is_nan = isinstance(value, syntax.Parameter) and isinstance(found, float) and isnan(found)
+            if is_nan and type.name not in (
+                "DOUBLE",
+                ANY,
+            ):  # pandas uses NaN for a missing value of any type.
+                found = None
             values[name] = cast(from_number(found, type), type) if name in types else _time_ms(found)
             if name == "rowtime":  # This sets the record's timestamp, even if it is also a column.
                 timestamp = _time_ms(found)
                 values[name] = timestamp if type.name in ("BIGINT", ANY) else values[name]
             if loses_values(found, values[name]):
                 raise error_at(
-                    text, value.at, value.width, f"{name} is {type}, and this value cannot be cast to it"
+                    text,
+                    value.at,
+                    value.width,
+                    f"{name} is {type}, and this value cannot be cast to it: {found!r:.80}",
                 )
             if name != "rowtime" and changes_values(found, values[name]):
                 report_nulls(f"{CHANGED}column {name} {type} of {target.topic}", 1, found)
@@ -89,7 +113,7 @@ def insert_values(context: Context, text: str, part: ScriptStatement, parameters
     with explaining_sizes(context.cluster), context.cluster.producer(**any_size(context.cluster)) as producer:
         for key, data, timestamp in records:
             producer.send(target.topic, data, key=key, timestamp=timestamp)
-    return done(f"wrote {len(records)} records")
+    return Inserted(len(records))
 
 
 def _time_ms(value: SqlValue) -> int | None:

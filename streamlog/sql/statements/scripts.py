@@ -6,6 +6,7 @@ Both are replaced in the text before a statement runs, so the catalogue never re
 from __future__ import annotations
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
@@ -41,7 +42,11 @@ class Scripts:
         self._variables: dict[str, str] = {}
 
     def run(self, text: str, parameters: Parameters) -> Rows:
-        """Run all statements, and return the rows of the last.
+        """Run all statements, and return the rows of the last."""
+        return deque(self.results(text, parameters), 1)[0]
+
+    def results(self, text: str, parameters: Parameters) -> Iterator[Rows]:
+        """Run one statement at a time, and yield its rows.
 
         Raises:
             SqlError: A statement is invalid, or there is none.
@@ -51,10 +56,10 @@ class Scripts:
             parts = parse_parts(piece)
             for part in parts:
                 rows = self._run_part(piece, part, parameters)
+                yield rows
             parameters = parameters[parts[-1].parameters.stop :] if parts else parameters
         if rows is None:
             raise SqlError("the text contains no SQL statement", line=1, column=1)
-        return rows
 
     def _pieces(self, text: str) -> Iterator[str]:
         """Yield the whole text or, if it can use variables, each statement once the previous one has run."""

@@ -131,10 +131,17 @@ def test_warnings_go_to_stderr_in_every_format(logs: Any, flags: list[str], emit
 def test_variables_work_in_scripts_and_at_the_prompt(logs: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     statements = ["DEFINE source = 'logs';", "SELECT COUNT(*) AS n FROM ${source};"]
     assert logs("sql", " ".join(statements), "--json").json == [{"n": 3}]
-    results: list[Any] = []
     prompt = "streamlog.cli.commands.sql_prompt"
     monkeypatch.setattr(f"{prompt}.use_readline", lambda names: None)
-    monkeypatch.setattr(f"{prompt}.run_prompt", lambda sql, *_: results.extend(map(sql, statements)))
+    monkeypatch.setattr(f"{prompt}.run_prompt", lambda sql, *_: list(map(sql, statements)))
     monkeypatch.setattr("streamlog.cli.commands.sql._is_interactive", lambda: True)
-    assert logs("sql").code == 0
-    assert list(results[-1]) == [(3,)]
+    assert logs("sql").text == "n\n3\n"
+
+
+def test_script_prints_every_result(logs: Any) -> None:
+    script = "SELECT ? AS a; CREATE STREAM IF NOT EXISTS s (n INT); SELECT ? AS b"
+    assert logs("sql", script, "1", "2").text == "a\n1\n\nb\n2\n"
+    done = logs("sql", script, "1", "2", "--json")
+    assert done.json == [{"b": 2}] and "statement 1 is not printed" in done.err
+    done = logs("sql", "SELECT CAST('x' AS INT) AS a; SELECT * FROM missing")
+    assert done.code and done.text.startswith("a\n") and done.err.count("became NULL") == 1

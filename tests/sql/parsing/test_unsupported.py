@@ -24,8 +24,6 @@ def cluster():
         ("SELECT * FROM t, LATERAL (SELECT 1) u", "correlated subquery"),
         ("SELECT * FROM t CROSS JOIN UNNEST(b) u", "EXPLODE"),
         ("SELECT UNNEST(b) FROM t", "EXPLODE"),
-        ("SELECT a FROM t QUALIFY ROW_NUMBER() OVER () = 1", "in a subquery"),
-        ("SELECT DISTINCT ON (a) a, b FROM t", "ROW_NUMBER"),
         ("SELECT a FROM t EXCEPT ALL SELECT b FROM t", "ROW_NUMBER"),
         ("WITH RECURSIVE r AS (SELECT 1) SELECT * FROM r", "each level"),
         ("SELECT a FROM t GROUP BY ROLLUP (a, b)", "UNION ALL"),

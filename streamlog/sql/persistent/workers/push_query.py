@@ -89,7 +89,7 @@ class Changes(Rows):
         return self._isolated(self._rows)
 
     def updates(self) -> Iterator[Update]:
-        """Iterate over the changes of the result, including the deletions that plain iteration omits.
+        """Iterate over the changes of the result, with deletions, which plain iteration omits or shows as NULLs.
 
         Returns:
             Pairs of a key and a row. A row replaces the previous one with the same key, and None deletes it. The
@@ -118,8 +118,8 @@ class Changes(Rows):
             if not following.is_closed:
                 raise
 
-    @property
-    def warnings(self) -> tuple[ResultWarning, ...]:  # type: ignore[override]
+    @property  # type: ignore[misc]
+    def warnings(self) -> tuple[ResultWarning, ...]:
         """The values that have become NULL and the records that have been skipped so far."""
         following = self._following
         problems = following.status.plus(QueryStatus(nulls=dict(following.nulls)))

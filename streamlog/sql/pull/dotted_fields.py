@@ -1,0 +1,38 @@
+"""Read `address.city` as `address->city`, unless a source named `address` has a column `city`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from functools import partial
+
+from msgspec.structs import replace
+
+from streamlog.sql import syntax
+from streamlog.sql.columns.scope import Scope
+from streamlog.sql.parsing.tree_transforms import changed
+
+
+def with_dotted_fields(query: syntax.Query, scopes: Sequence[Scope]) -> syntax.Query:
+    """Rewrite a query, but not its subqueries. `scopes` has its own columns and those of the enclosing queries."""
+    sources = {(source or "").upper() for scope in scopes for source, _ in scope.columns}
+
+    def change(of_lambda: set[str], node: syntax.Node) -> syntax.Node | None:
+        if isinstance(node, syntax.Lambda):
+            within = partial(change, {*of_lambda, *map(str.upper, node.names)})
+            return replace(node, body=changed(node.body, within))
+        if not isinstance(node, (syntax.Name, syntax.Star)) or node.source is None:
+            return node if isinstance(node, syntax.Query) and node is not query else None
+        if isinstance(node, syntax.Star):
+            name, is_column = "*", node.source.upper() in sources
+        else:
+            name, is_column = node.name, any(scope.has(node) for scope in scopes)
+        has_fields = node.source.upper() in of_lambda or any(
+            scope.has_fields(node.source) for scope in scopes
+        )
+        if is_column or not has_fields:
+            return node
+        holder = syntax.Name(node.source, at=node.at, width=node.width)
+        return syntax.Field(holder, name, at=node.at, width=node.width)
+
+    rewritten: syntax.Query = changed(query, partial(change, set()))
+    return rewritten
