@@ -80,7 +80,11 @@ def find_unknown_column(
     for topic in topics:
         if not topic.is_sample or _has_column(topic, name):
             continue
-        if not is_quoted and is_misspelling(name, topic.columns) and _is_absent_from_spot_checks(topic, name):
+        if topic.registered is not None and topic.registered.may_lack_fields:
+            is_found |= topic.look_at_all()
+        elif (
+            not is_quoted and is_misspelling(name, topic.columns) and _is_absent_from_spot_checks(topic, name)
+        ):
             unsearched = topic.name
         elif find_field(topic, name):
             is_found = True
@@ -223,7 +227,7 @@ class NewFields:
             for part in parts_of(query)
         )
         self._known = set(topic.inferred_fields)
-        self._new: dict[tuple[str, bytes], Columns] = {}
+        self._new: dict[object, Columns] = {}
         """An example record for each new field and each first byte of its value, which indicates the type."""
         self._names: set[str] = set()
         self._check: Any = None
@@ -234,6 +238,9 @@ class NewFields:
 
     def inspect(self, part: Columns) -> None:
         """Collect the new fields of some records."""
+        if (registered := self._topic.registered) is not None and registered.may_lack_fields:
+            self._new = dict.fromkeys(registered.new_writers(part), part) | self._new
+            return
         if self._exceeds_limit or self._has_only_known_fields(filter(None, part.values or ())):
             return
         for index, value in enumerate(part.values or ()):

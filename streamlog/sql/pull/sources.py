@@ -273,7 +273,8 @@ class _Statement:
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
             return table, is_table
-        if not table.is_sample or not table.inferred_fields:
+        may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
+        if not table.is_sample or not may_lack_fields:
             return Scan(table), is_table
         if self._is_dry_run:
             return _NoRows(table, table.inferred_fields), is_table
