@@ -107,7 +107,7 @@ def test_standard_forms(cluster, query, expected):
     ("statement", "message"),
     [
         ("SELECT SUM(price) OVER w FROM bids", "there is no window 'w'"),
-        ("SELECT price FROM bids QUALIFY ROW_NUMBER() OVER () = 1", "QUALIFY is not supported"),
+        ("SELECT price FROM bids QUALIFY ROW_NUMBER() OVER () = 1 EMIT CHANGES", "QUALIFY is not supported"),
         ("WITH c (a, b) AS (SELECT item FROM bids) SELECT a FROM c", "list of 2 column names"),
         ("SELECT item, LAST_VALUE(price) FROM bids GROUP BY item", "use LATEST_BY_OFFSET"),
         ("SELECT 1 FROM bids a WHERE 1 IN (SELECT 1 FROM bids WHERE item = a.item) EMIT CHANGES", "outer query"),
