@@ -199,6 +199,8 @@ def running_max(timestamps: Iterable[int], newest_ms: int = -1) -> list[int]:
 
 def has_none(column: Iterable[object]) -> bool:
     """Return whether any element is None. Unlike `in`, this never calls `==`, which fails for NumPy arrays."""
+    if _types_in is not None and (types := _types_in(column)) is not None:
+        return type(None) in types
     for value in column:  # noqa: SIM110  (`any` with a generator is slower)
         if value is None:
             return True

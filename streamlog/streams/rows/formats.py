@@ -391,12 +391,23 @@ class ExactNumbers(_ExactJson):
         return super()._lossless(column) if b'"' in data or b"n" in data else _lines(data)
 
 
+class PlainRow(msgspec.Struct, gc=False):
+    """The base of row types whose fields are known to hold only their declared strings, integers or booleans."""
+
+
 class _ExactTyped(_Exact):
     """JSON of a declared type. Only a round trip shows whether a value matches the declaration."""
 
+    def __init__(self, base: Format, declared: object) -> None:
+        super().__init__(base, declared)
+        self._plain_types = (
+            {declared, type(None)} if PlainRow in getattr(declared, "__bases__", ()) else set()
+        )
+
     def _lossless(self, column: list[Value]) -> Bytes | None:
         encoded = self._base.encode(column)
-        return encoded if self._base.decode(encoded) == column else None
+        is_plain = self._plain_types and self._plain_types >= types_in(column)
+        return encoded if is_plain or self._base.decode(encoded) == column else None
 
 
 class _AlwaysTagged(_Exact):

@@ -34,18 +34,17 @@ def kept(parent: Node, spec: StoreSpec, kind: str, is_encoded: bool = True) -> N
             keys: list[Any] = rows.keys
             last = dict(zip(keys, range(len(keys)), strict=True))
             entries = store.entries
-            if EACH in node.wanted:
-                olds, before = [], {key: entries.get(key) for key in last}
+            has_repeats = len(last) < len(keys)
+            newest = rows.at(list(last.values())) if has_repeats else rows
+            newest_keys: list[Any] = newest.keys
+            olds = entries.values_of(newest_keys)
+            if has_repeats and EACH in node.wanted:
+                olds, before = [], dict(zip(newest_keys, olds, strict=True))
                 for key, value in zip(keys, rows.shown, strict=True):
                     olds.append(before[key])
                     before[key] = value
-            if len(last) < len(keys) or EACH in node.wanted:
-                newest = rows.at(list(last.values()))
             else:
-                newest = rows
-            newest_keys: list[Any] = newest.keys
-            if EACH not in node.wanted:
-                olds, rows = entries.values_of(newest_keys), newest
+                rows = newest
             store.put(
                 None, newest_keys, newest.shown, newest.timestamps, newest.encoded if is_encoded else None
             )

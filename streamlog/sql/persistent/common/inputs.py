@@ -246,6 +246,7 @@ def flow_of(
         ordered,
         frozenset() if source.is_declared else frozenset(ordered),
         frozenset(not_in_values if source.is_declared else ordered),
+        is_decoded=True,
     )
     stream: Stream[Any, Any] = source.stream(app, side.event_time)
     if side.is_table:

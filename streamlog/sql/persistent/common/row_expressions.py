@@ -33,7 +33,7 @@ from streamlog.sql.semantics import Semantics, note_outdated
 from streamlog.sql.typedefs import Block, Parameters, RowStruct, SqlValue
 from streamlog.streams.rows.batch import types_in
 from streamlog.streams.rows.expressions import Expression
-from streamlog.streams.rows.formats import written_keys
+from streamlog.streams.rows.formats import PlainRow, written_keys
 from streamlog.streams.rows.key_numbers import KeyNumbers
 from streamlog.values.numbers import with_finite_numbers
 
@@ -69,6 +69,7 @@ class RowSchema:
         called: Mapping[str, str],
         unsure: frozenset[str],
         optional: frozenset[str] = frozenset(),
+        is_decoded: bool = False,
     ) -> None:
         """Define the row type.
 
@@ -77,10 +78,12 @@ class RowSchema:
             called: The serialized name of each column, as written to a state store.
             unsure: The undeclared columns, which may hold values of any type.
             optional: The columns that may be missing from a record value. They must come last.
+            is_decoded: Whether all values come unchanged from a source, which enforces the declared types.
         """
         self.columns, self.unsure = dict(columns), unsure
         self.fields = {name: f"f{number}" for number, name in enumerate(columns)}
         types = {name: Any if name in unsure else _type(type) for name, type in columns.items()}
+        is_plain = is_decoded and not unsure and all(type.name in _PLAIN for type in columns.values())
         self.type: type[RowStruct] = msgspec.defstruct(
             "Row",
             [
@@ -91,6 +94,7 @@ class RowSchema:
                 self.fields[name]: called[name] if can_be_field(called[name]) else quote(called[name])
                 for name in columns
             },
+            bases=(PlainRow,) if is_plain else None,
             gc=False,
         )
 

@@ -93,7 +93,7 @@ class JoinedSources:
         columns = {**left.schema.columns, **right.schema.columns}
         kept = {name: columns[name] for name in columns if name in needed}
         called = {name: ".".join(map(str, self.named[name])) for name in kept}
-        schema = RowSchema(kept, called, left.schema.unsure | right.schema.unsure)
+        schema = RowSchema(kept, called, left.schema.unsure | right.schema.unsure, is_decoded=True)
         options: dict[str, Any] = {"value": schema.type}
         if not right.is_table:
             grace_ms = GRACE_MS if join.grace_ms is None else join.grace_ms

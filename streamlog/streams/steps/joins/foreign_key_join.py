@@ -38,7 +38,7 @@ from streamlog.streams.rows.topology import (
     StoreSpec,
 )
 from streamlog.streams.rows.typedefs import AnyTable, Value
-from streamlog.streams.steps.evaluation import all_computed
+from streamlog.streams.steps.evaluation import all_computed, kept
 from streamlog.streams.steps.joins.as_of import AsOf
 from streamlog.streams.steps.joins.join_keys import KeyEncoder, guard
 from streamlog.streams.steps.joins.table_join import SIDES, ValueJoiner, checked_joiner
@@ -147,11 +147,11 @@ class SubscriptionSender:
     def __call__(self, rows: RowBatch) -> RowBatch | None:
         output: Output = []
         new_keys, old_keys = self._foreign_keys(rows, rows.shown), self._foreign_keys(rows, rows.olds or [])
-        versions: dict[Any, int] = {}
+        versions = dict(zip(rows.keys, self._versions.entries.values_of(rows.keys), strict=True))
         for key, value, timestamp, position, new, old in zip(
             rows.keys, rows.shown, rows.timestamps, rows.order, new_keys, old_keys, strict=True
         ):
-            version = versions[key] = versions.get(key, self._versions.entries.get(key) or 0) + 1
+            version = versions[key] = (versions[key] or 0) + 1
             is_keyless = self._is_left_join and new is None and (value is not None or old is None)
             if old is not None and old != new:
                 output.append(
@@ -159,7 +159,7 @@ class SubscriptionSender:
                 )
             if new is not None or is_keyless:
                 output.append((new, (key, version, value, True), timestamp, position))
-        self._versions.put(None, list(versions), list(versions.values()), max(rows.timestamps))
+        self._versions.put(None, list(versions), list(versions.values()), rows.newest_ms, by_key=versions)
         return _rows(output)
 
     def _foreign_keys(self, rows: RowBatch, values: list[Value]) -> list[bytes | None]:
@@ -174,8 +174,8 @@ class SubscriptionSender:
             if self._numbers is not None:
                 self._numbers.check(results)
             valid: list[Any] = remaining.keys
-            for index, result in zip(valid, results, strict=True):
-                found[index] = self._encode_key(result)
+            for index, key in zip(valid, self._encode_key.column(results), strict=True):
+                found[index] = key
         return found
 
 
@@ -196,7 +196,8 @@ class SubscriptionJoin:
         self._subscribers: dict[bytes, dict[bytes, None]] = {}
         """The store's keys, by foreign key."""
         self._indexed_offset = -1
-        self._output: Output = []
+        self._pairs: list[tuple[Any, int, Value, Value, int, int]] = []
+        """The key, version, left value, right value, timestamp and position of each response."""
         self._changed: dict[bytes, Any] = {}
 
     def __call__(self, requests: RowBatch | None, changes: RowBatch | None) -> RowBatch | None:
@@ -207,16 +208,16 @@ class SubscriptionJoin:
         if requests:
             prepared = self._prepared(requests, changes)
             events += zip(requests.order, repeat(True), requests.keys, prepared, requests.timestamps)
-        self._output, self._changed = [], {}
         for position, is_request, foreign_key, value, timestamp in sorted(events, key=itemgetter(0)):
             if is_request:
                 self._on_request(foreign_key, value, timestamp, position)
             else:
                 self._on_right_change(foreign_key, value, timestamp, position)
-        if self._changed:
+        changed, self._changed = self._changed, {}
+        if changed:
             newest_ms = max(map(itemgetter(4), events))
-            self._store.put(None, list(self._changed), list(self._changed.values()), newest_ms)
-        return _rows(self._output)
+            self._store.put(None, list(changed), list(changed.values()), newest_ms, by_key=changed)
+        return self._responses() if self._pairs else None
 
     def _prepared(self, requests: RowBatch, changes: RowBatch | None) -> Iterator[PreparedRequest]:
         """Encode the left values of all requests, and look up the right rows of those that need a response."""
@@ -245,7 +246,7 @@ class SubscriptionJoin:
     ) -> None:
         (key, version, left, responds), encoded, right, right_ms = request
         if foreign_key is None:
-            self._respond(key, version, left, None, timestamp, position)
+            self._pairs.append((key, version, left, None, timestamp, position))
             return
         stored_key = _encode([foreign_key, key])
         subscribers = self._subscribers.setdefault(foreign_key, {})
@@ -258,7 +259,7 @@ class SubscriptionJoin:
             self._changed[stored_key] = [version, encoded, timestamp]
             subscribers[stored_key] = None
         if responds:
-            self._respond(key, version, left, right, max(timestamp, right_ms), position)
+            self._pairs.append((key, version, left, right, max(timestamp, right_ms), position))
 
     def _on_right_change(self, foreign_key: bytes, right: Value, timestamp: int, position: int) -> None:
         stored_keys = self._subscribers.get(foreign_key)
@@ -267,19 +268,27 @@ class SubscriptionJoin:
         states = [self._changed.get(key) or self._store.entries.get(key) for key in stored_keys]
         lefts = self._format.decode([state[1] for state in states])
         for stored_key, (version, _, *left_ms), left in zip(stored_keys, states, lefts, strict=True):
-            self._respond(_decode(stored_key)[1], version, left, right, max([timestamp, *left_ms]), position)
+            key = _decode(stored_key)[1]
+            self._pairs.append((key, version, left, right, max([timestamp, *left_ms]), position))
 
-    def _respond(
-        self, key: Any, version: int, left: Value, right: Value, timestamp: int, position: int
-    ) -> None:
-        result = None
-        if left is not None and (right is not None or not self._needs_right):
-            try:
-                result = self._joiner(left, right)
-            except Exception as error:
-                self._task.judge(position, error, self._node)
-                return
-        self._output.append((key, (version, result), timestamp, position))
+    def _responses(self) -> RowBatch | None:
+        """Apply the joiner to the batch's pairs. A pair that the error policy skips gets no response."""
+        keys, versions, lefts, rights, timestamps, order = _columns(self._pairs)
+        self._pairs = []
+        rows = RowBatch(keys, lefts, None, timestamps, order)
+        matched = [
+            index
+            for index, left in enumerate(lefts)
+            if left is not None and (rights[index] is not None or not self._needs_right)
+        ]
+        others = [rights[index] for index in matched]
+        found, failed = self._joiner.results(self._task, rows.at(matched), others, self._node)
+        results: list[Value] = [None] * len(keys)
+        for index, result in zip(matched, found, strict=True):
+            results[index] = result
+        messages = list(zip(versions, results, strict=True))
+        (messages,), rows = kept([messages], rows, {matched[index] for index in failed})
+        return rows.with_values(messages) or None
 
 
 class ResponseResolver:
@@ -297,27 +306,35 @@ class ResponseResolver:
         changed_ms: dict[Any, int] = {}
         accepted: list[int] = []
         encoded_olds: Bytes = []
-        results = [result for _, result in rows.shown]
-        columns = rows.keys, rows.shown, self._format.encode(results), rows.timestamps
-        for index, (key, (version, _), encoded, timestamp) in enumerate(zip(*columns, strict=True)):
-            before = changed[key] if key in changed else self._store.entries.get(key)
+        versions, results = _columns(rows.shown)
+        states = self._store.entries.values_of(rows.keys)
+        columns = rows.keys, versions, self._format.encode(results), rows.timestamps, states
+        for index, (key, version, encoded, timestamp, stored) in enumerate(zip(*columns, strict=True)):
+            before = changed.get(key, stored)
             if before is None or version >= before[0]:
                 changed[key], changed_ms[key] = [version, encoded], timestamp
                 accepted.append(index)
                 encoded_olds.append(None if before is None else before[1])
         if not changed:
             return None
-        self._store.put(None, list(changed), list(changed.values()), list(changed_ms.values()))
+        self._store.put(
+            None, list(changed), list(changed.values()), list(changed_ms.values()), by_key=changed
+        )
         updates = RowBatch(rows.keys, results, None, rows.timestamps, rows.order).at(accepted)
         updates.olds = self._format.decode(encoded_olds)
         pairs = zip(updates.olds, updates.shown, strict=True)
         return updates.where([old is not None or new is not None for old, new in pairs]) or None
 
 
+def _columns(rows: list[Any]) -> list[list[Any]]:
+    """Transpose at least one row. `zip(*rows)` would allocate an iterator for each."""
+    return [list(map(itemgetter(index), rows)) for index in range(len(rows[0]))]
+
+
 def _rows(output: Output) -> RowBatch | None:
     if not output:
         return None
-    keys, values, timestamps, order = (list(column) for column in zip(*output, strict=True))
+    keys, values, timestamps, order = _columns(output)
     return RowBatch(keys, values, None, timestamps, order)
 
 
@@ -348,7 +365,7 @@ def _with_middle(messages: list[Any], convert: Callable[[list[Any]], list[Any]])
     """Convert the element at half the length of each message. All messages have the same length."""
     if not messages:
         return []
-    columns: list[Any] = list(zip(*messages, strict=True))
+    columns = _columns(messages)
     middle = len(columns) // 2
-    columns[middle] = convert(list(columns[middle]))
+    columns[middle] = convert(columns[middle])
     return list(zip(*columns, strict=True))

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from streamlog import pitfalls
 from streamlog.errors import ConfigError, DeserializationError, SerializationError
 from streamlog.streams.rows.batch import RowBatch
-from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry
+from streamlog.streams.rows.formats import ComputedKeys, Format, key_converter, uses_registry, written_keys
 from streamlog.streams.rows.topology import ALL, Node, Operate, handed_on
 from streamlog.streams.rows.typedefs import StreamOrTable, Value
 from streamlog.streams.tasks.store import SAMPLE_KEYS, stored_keys
@@ -52,6 +52,11 @@ class KeyEncoder:
             return self.strictly(value)
         except _UNFIT:
             return written_key(value)
+
+    def column(self, values: list[Value]) -> list[bytes | None]:
+        """Encode each value."""
+        is_plain = not uses_registry(self._format) and self._format.key_encoder() is written_key
+        return written_keys(values) if is_plain else list(map(self, values))
 
 
 def _encoding(format: Format) -> str | None:
