@@ -22,11 +22,11 @@ _NUMBER: Final = re.compile(r"[+-][0-9]+([.][0-9]+)?([eE][+-]?[0-9]+)?")
 _QUOTED: Final = re.compile(r'[",;\t\r\n]|^\s|\s$')
 
 
-def csv_row(values: Iterable[Any], end: str = "\r\n") -> str:
+def csv_row(values: Iterable[Any], end: str = "\r\n", delimiter: str = ",") -> str:
     """Format JSON-compatible values as one CSV line. None becomes an empty cell."""
     cells = [csv_cell(value) for value in values]
     written = [f'"{cell.replace(chr(34), chr(34) * 2)}"' if _QUOTED.search(cell) else cell for cell in cells]
-    return (",".join(written) if written != [""] else '""') + end  # readers skip an empty line
+    return (delimiter.join(written) if written != [""] else '""') + end  # readers skip an empty line
 
 
 def csv_cell(value: Any) -> str:

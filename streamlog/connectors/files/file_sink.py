@@ -1,4 +1,4 @@
-"""Write topics to files as JSON Lines, CSV or plain text.
+"""Write topics to files as JSON Lines, CSV, TSV or plain text, optionally compressed.
 
 The offsets are stored alongside the file, so each record appears exactly once; see `output_file.py`. If the file
 is missing, all records are written again. If it was edited, new records are appended to the edited content.
@@ -15,16 +15,27 @@ from __future__ import annotations
 import csv
 import os
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
+from streamlog import pitfalls
 from streamlog.connectors.files.lake_sink import Encoded, LakeSink
 from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
+from streamlog.connectors.files.output_formats import (
+    COMPRESSIONS,
+    ENDINGS,
+    UNSUPPORTED,
+    OutputFormat,
+    endings_of,
+)
+from streamlog.connectors.files.parquet_sink import ParquetFormat
 from streamlog.connectors.files.stores import PLACES, S3, store_at
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError
+from streamlog.errors.redacting import without_passwords
 from streamlog.files import FilePath, local_path, open_binary, open_text
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
 from streamlog.files.json_numbers import LOSSLESS
@@ -42,16 +53,17 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
 
     Args:
         path: The file to write. Objects in a bucket cannot be appended to, so a URL such as
-            `"s3://bucket/orders"` is treated as a directory that receives one file per batch.
-        format: `"jsonl"`, `"csv"` or `"text"` (each value unchanged, followed by a newline). By default it
-            follows the extension: CSV for `.csv`, text for `.log` and `.txt`, and JSON Lines otherwise.
+            `"s3://bucket/orders"` is treated as a directory that receives one file per batch. A name that
+            ends in `.gz`, `.bz2`, `.xz` or `.zst` selects compression.
+        format: `"jsonl"`, `"csv"`, `"tsv"` or `"text"` (each value unchanged, followed by a newline). By default it
+            follows the extension: CSV for `.csv`, TSV for `.tsv`, text for `.log` and `.txt`, and JSON Lines otherwise.
 
     Raises:
         ConfigError: `format` is unknown, or is omitted for a path with a spreadsheet extension, or
             `path` is a URL with another scheme.
     """
     name = os.path.expanduser(os.fspath(path))
-    ending = os.path.splitext(name.partition("?")[0])[1].lower()
+    ending, compression = endings_of(name)
     if ending in SPREADSHEETS and format is None:
         raise ConfigError(
             f"{name}: spreadsheet files cannot be written; use a name that ends in .csv",
@@ -65,25 +77,56 @@ def file(path: FilePath, format: str | None = None) -> FileSink | LakeSink:
         raise ConfigError(
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
-    encode = FORMATS[chosen]
+    if ending in UNSUPPORTED and format is None:
+        message = f"the file sink cannot write {ending} files, so it writes JSON Lines"
+        remedy = "Use a name such as .jsonl, .csv or .csv.gz"
+        pitfalls.warn("output-format-differs", without_passwords(name), message, count=0, remedy=remedy)
+    named = OutputFormat(chosen, compression)
+    earlier = OutputFormat(format or ("jsonl" if compression or chosen == "tsv" else chosen))
     if name.startswith(S3):
-        return LakeSink(store_at(name), _WholeFiles(f".{chosen}", encode))
-    return FileSink(local_path(name, "path", PLACES), encode)
+        return BucketSink(name, named, earlier, may_be_parquet=format is None)
+    return FileSink(local_path(name, "path", PLACES), named, earlier)
+
+
+def _warn_of_format(output: str, format: str) -> None:
+    message = f"an earlier release started it as plain {format}, so it keeps that format"
+    pitfalls.warn("output-format-differs", without_passwords(output), message, count=0)
+
+
+class BucketSink(LakeSink):
+    """A sink that writes each batch to a new object, in the format in which the directory was started."""
+
+    def __init__(self, url: str, named: OutputFormat, earlier: OutputFormat, may_be_parquet: bool) -> None:
+        super().__init__(store_at(url), _WholeFiles(named))
+        self._url, self._named, self._earlier = url, named, earlier
+        ending = os.path.splitext(url.partition("?")[0])[1]
+        self._may_be_parquet = may_be_parquet and ending not in ("", ".csv", ".jsonl")
+
+    def positions(self) -> Mapping[str, int]:
+        positions, named = super().positions(), _WholeFiles(self._named)
+        started = [progress for progress in self._progress.values() if progress.suffix != named.suffix]
+        if self._may_be_parquet and any(progress.columns for progress in started):
+            self._use(ParquetFormat([], by_day=False))
+            positions = super().positions()  # the format merges the column types
+        else:
+            self._use(_WholeFiles(self._earlier) if started else named)
+        if self._format.suffix != named.suffix:
+            _warn_of_format(self._url, self._format.suffix[1:])
+        return positions
 
 
 class _WholeFiles:
     """An adapter that lets `LakeSink` write each batch as a separate JSON Lines, CSV or text file."""
 
-    def __init__(self, suffix: str, encode: Encode) -> None:
-        self.suffix = suffix
-        self.reads = None if encode is _text_lines else "json"
-        self._encode = encode
+    def __init__(self, format: OutputFormat) -> None:
+        self.suffix = f".{format.name}{format.compression}"
+        self.reads = _reads(format)
+        self._format = format
 
     def encode(self, records: list[Record], columns: Mapping[str, str]) -> Encoded:
-        content, _ = self._encode(
-            records, "", True
-        )  # the columns come from these records, so none is rejected
-        return {"": content}, {}
+        # The columns come from these records, so none is rejected.
+        content, _ = FORMATS[self._format.name](records, "", True)
+        return {"": self._format.compress(content)}, {}
 
 
 class FileSink(Sink):
@@ -93,13 +136,22 @@ class FileSink(Sink):
     records_max = 10_000
     """The batch size. Each batch costs three fsync calls."""
 
-    def __init__(self, path: str, encode: Encode) -> None:
-        self.reads = None if encode is _text_lines else "json"
+    def __init__(self, path: str, named: OutputFormat, earlier: OutputFormat) -> None:
+        """Create the sink. `earlier` is the format that releases without TSV and compression chose for this path."""
+        self.reads = _reads(named)
         self._output = OutputFile(path)
-        self._encode = encode
+        self._named, self._earlier = named, earlier
+
+    @property
+    def _format(self) -> OutputFormat:
+        return self._named if self._output.follows_name else self._earlier
 
     def positions(self) -> Mapping[str, int]:
-        return self._output.positions()
+        positions = self._output.positions()
+        self.reads = _reads(self._format)
+        if self._format != self._named:
+            _warn_of_format(self._output.path, self._format.name)
+        return positions
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         """Append records, then store the offsets.
@@ -111,24 +163,28 @@ class FileSink(Sink):
         path = self._output.path
         with self._output.locked() as file:
             start = self._output.recover(file)
-            _check_is_plain(path)
-            content, refused = self._encode(records, path, start == 0)
+            _check_encoding(path, COMPRESSIONS.get(self._format.compression))
+            content, refused = FORMATS[self._format.name](records, path, start == 0)
             if refused:
                 raise Refused(refused)
-            self._output.append(file, start, content, positions)
+            self._output.append(file, start, content, positions, self._format)
 
 
-def _check_is_plain(path: str) -> None:
-    """Reject a file that is compressed or is not UTF-8 according to its byte order mark."""
+def _reads(format: OutputFormat) -> str | None:
+    return None if format.name == "text" else "json"
 
-    def reject(_: str, conversions: str) -> None:
-        if conversions != "byte order mark dropped":
-            raise OutputChangedError(
-                f"cannot append to {path} because it is compressed, UTF-16 or UTF-32; save it as plain UTF-8"
-            )
 
-    with open_binary(path, reject) as file:
-        file.read(1)
+def _check_encoding(path: str, compression: str | None) -> None:
+    """Reject a file that has another compression, or is not UTF-8 according to its byte order mark."""
+    found: set[str] = set()
+    with open_binary(path, lambda _, conversions: found.update(conversions.split(", "))) as file:
+        is_empty = not file.read(1) and not found
+    expected = {f"{compression} decompressed"} if compression else set()
+    if not is_empty and found - {"byte order mark dropped"} != expected:
+        form = f"UTF-8 with {compression} compression" if compression else "plain UTF-8"
+        raise OutputChangedError(
+            f"cannot append to {path} because of its compression or encoding; save it as {form}"
+        )
 
 
 def value_of(record: Record) -> Any:
@@ -160,26 +216,28 @@ def _text_lines(records: list[Record], path: str, is_new: bool) -> tuple[bytes, 
     return b"".join((record.value or b"") + b"\n" for record in records), []
 
 
-def _csv_rows(records: list[Record], path: str, is_new: bool) -> tuple[bytes, list[Refusal]]:
+def _csv_rows(
+    delimiter: str, end: str, records: list[Record], path: str, is_new: bool
+) -> tuple[bytes, list[Refusal]]:
     rows: list[bytes] = []
     refused: list[Refusal] = []
     columns: list[str] = []
     if not is_new:
         with open_text(path, errors="replace", newline="") as file:
-            columns = next(filter(None, csv.reader(file)), [])
+            columns = next(filter(None, csv.reader(file, delimiter=delimiter)), [])
     cells_of = [_cells(record) for record in records]
     if not columns and records:
         columns = list(dict.fromkeys(name for cells in cells_of for name in cells))
         if not columns:  # all objects are empty, so the columns are not known yet
             return b"", []
-        rows.append(csv_row(columns).encode())
+        rows.append(csv_row(columns, end, delimiter).encode())
     for record, cells in zip(records, cells_of, strict=True):
         unknown = [name for name in cells if name not in columns]
         if unknown:
             message = f"{path} has no column {unknown[0]!r}; it has {', '.join(columns)}"
             refused.append((record, ValueError(message)))
         else:
-            rows.append(csv_row(cells.get(name) for name in columns).encode())
+            rows.append(csv_row(map(cells.get, columns), end, delimiter).encode())
     return b"".join(rows), refused
 
 
@@ -193,5 +251,9 @@ def _cells(record: Record) -> dict[str, Any]:
     }
 
 
-FORMATS: Final[Mapping[str, Encode]] = {"jsonl": _json_lines, "csv": _csv_rows, "text": _text_lines}
-ENDINGS: Final = {".csv": "csv", ".log": "text", ".txt": "text"}
+FORMATS: Final[Mapping[str, Encode]] = {
+    "jsonl": _json_lines,
+    "csv": partial(_csv_rows, ",", "\r\n"),
+    "tsv": partial(_csv_rows, "\t", "\n"),
+    "text": _text_lines,
+}

@@ -90,6 +90,8 @@ class LakePosition(msgspec.Struct, frozen=True):
     offset: int = 0
     writing: tuple[str, ...] = ()
     columns: dict[str, str] = {}
+    suffix: str = ""
+    """The ending of the files. Releases that wrote neither TSV nor compressed files did not store it."""
 
 
 class LakeSink(Sink):
@@ -99,17 +101,20 @@ class LakeSink(Sink):
 
     def __init__(self, store: Store, format: Format, batch_limits: BatchLimits = FILES) -> None:
         self.batch_limits = batch_limits
-        self.reads = getattr(format, "reads", None)
-        self.stores_keys_as_text = self.reads == "columns"
         self._store = store
-        self._format = format
-        self._typed = format if isinstance(format, TypedFormat) else None
+        self._use(format)
         self._progress: dict[str, LakePosition] = {}
         """The progress by place, a string that identifies the connector, partition and topic ID."""
         self._columns: dict[str, dict[str, str]] = {}
         """The column types of each topic's files, merged across its partitions."""
         self._fixed: dict[str, set[str]] = {}
         """The columns of each topic that could not be widened."""
+
+    def _use(self, format: Format) -> None:
+        self.reads = getattr(format, "reads", None)
+        self.stores_keys_as_text = self.reads == "columns"
+        self._format = format
+        self._typed = format if isinstance(format, TypedFormat) else None
 
     def positions(self) -> Mapping[str, int]:
         self._progress, self._columns = {}, {}
@@ -224,6 +229,7 @@ class LakeSink(Sink):
         return LakePosition() if content is None else msgspec.json.decode(content, type=LakePosition)
 
     def _keep(self, progress: LakePosition) -> None:
+        progress = msgspec.structs.replace(progress, suffix=self._format.suffix)
         self._store.put(_positions_of(progress.place), msgspec.json.encode(progress))
         self._remember(progress)
 

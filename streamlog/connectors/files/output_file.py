@@ -24,6 +24,8 @@ from typing import BinaryIO, Final
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.connectors.files.output_formats import OutputFormat
+from streamlog.files import open_binary
 from streamlog.runtime import platform
 
 POSITION: Final = ".position"
@@ -41,6 +43,8 @@ class Commit(msgspec.Struct, frozen=True):
     size: int
     positions: dict[str, int]
     end: str | None = None
+    follows_name: bool = False
+    """False if the file was started by a release that wrote neither TSV nor compressed files."""
 
 
 class OutputFile:
@@ -48,6 +52,8 @@ class OutputFile:
 
     def __init__(self, path: str) -> None:
         self.path = path
+        self.follows_name = True
+        """The value of `Commit.follows_name`, as of the last call of `positions` or `recover`."""
 
     def positions(self) -> dict[str, int]:
         """Return the committed positions. They are discarded if the file was deleted."""
@@ -55,7 +61,8 @@ class OutputFile:
         if commit is not None and not os.path.exists(self.path):
             self._delete(PENDING)
             self._delete(POSITION)
-            return {}
+            commit = None
+        self.follows_name = commit is None or commit.follows_name or not os.path.getsize(self.path)
         return {} if commit is None else commit.positions
 
     @contextmanager
@@ -71,13 +78,16 @@ class OutputFile:
         commit = self._read_commit()
         size = _size(file) if commit is None else self._undo_pending(file, commit)
         self._delete(PENDING)
+        self.follows_name = commit is None or commit.follows_name or not size
         if commit is None or (not commit.size and _has_end(commit)) or not _is_intact(file, commit):
             return size
         return min(size, commit.size)
 
-    def append(self, file: BinaryIO, start: int, content: bytes, positions: Mapping[str, int]) -> None:
-        """Append `content` and commit `positions`. `start` is the result of `recover`."""
-        commit = self._read_commit()
+    def append(
+        self, file: BinaryIO, start: int, content: bytes, positions: Mapping[str, int], format: OutputFormat
+    ) -> None:
+        """Compress and append `content`, and commit `positions`. `start` is the result of `recover`."""
+        commit, content = self._read_commit(), format.compress(content)
         stored = {} if commit is None else commit.positions
         size = _size(file)
         extra = _read(file, start, min(size - start, len(content)))
@@ -92,9 +102,14 @@ class OutputFile:
         if commit is not None and size and (size != commit.size or not _is_intact(file, commit)):
             subject = f"{self.path} was changed by another program"
             pitfalls.warn("output-file-changed", subject, "new records are appended after its current end")
-        if size and content and _read(file, size - 1, 1) != b"\n":
-            content = b"\n" + content
-        if commit != Commit(size, stored, _digest(file, size)):
+        is_changed = commit != Commit(size, stored, _digest(file, size), self.follows_name)
+        if format.compression:
+            lacks_newline = (is_changed or not stored) and _last_decompressed_byte(self.path) not in b"\n"
+        else:
+            lacks_newline = bool(size and content) and _read(file, size - 1, 1) != b"\n"
+        if lacks_newline:
+            content = format.compress(b"\n") + content
+        if is_changed:
             self._commit(file, size, stored)
         _write_durably(self.path + PENDING, b"%d\n%b" % (size, content))
         file.write(content)
@@ -148,7 +163,7 @@ class OutputFile:
     def _commit(self, file: BinaryIO, size: int, positions: dict[str, int], is_verified: bool = True) -> None:
         """Replace the position file. Unless `is_verified`, data after `size` may still be a legacy write."""
         draft = f"{self.path}{POSITION}.new"
-        commit = Commit(size, positions, _digest(file, size) if is_verified else None)
+        commit = Commit(size, positions, _digest(file, size) if is_verified else None, self.follows_name)
         _write_durably(draft, msgspec.json.encode(commit))
         platform.replace(draft, self.path + POSITION)
 
@@ -174,6 +189,15 @@ def _is_torn_copy(written: bytes, content: bytes) -> bool:
         len(written) <= len(content)
         and all(actual in (expected, 0) for actual, expected in zip(written, content, strict=False))
     )
+
+
+def _last_decompressed_byte(path: str) -> bytes:
+    """Read a whole file. Raise `DamagedFileError` if it is truncated, which would hide whatever is appended."""
+    last = b""
+    with open_binary(path) as file:
+        while chunk := file.read(1 << 20):
+            last = chunk[-1:]
+    return last
 
 
 def _size(file: BinaryIO) -> int:

@@ -13,6 +13,7 @@ BUILT_IN: Final = {
     "FileSource": "files",
     "HttpSource": "HTTP",
     "LakeSink": "data lake",
+    "BucketSink": "data lake",
     "MirrorSource": "mirror",
     "PostgresSource": "PostgreSQL CDC",
     "QuerySource": "SQL query",

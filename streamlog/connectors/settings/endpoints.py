@@ -22,6 +22,7 @@ from streamlog.connectors.databases.sql_sink import sql
 from streamlog.connectors.databases.table_source import named_table, tables
 from streamlog.connectors.files.file_sink import file
 from streamlog.connectors.files.file_source import files
+from streamlog.connectors.files.output_formats import BUCKET_ENDINGS
 from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
@@ -88,7 +89,7 @@ OUTSIDE: Final = (
     Outside("http://HOST/PATH that returns JSON", ("http", "https"), ("",), http, None),
     Outside("webhook+http://HOST/PATH", ("webhook",), ("",), None, webhook),
     Outside("kafka://HOST:PORT", ("kafka",), ("",), mirror, None),
-    Outside("s3://BUCKET/NAME", ("s3",), (".csv", ".jsonl"), None, file),
+    Outside("s3://BUCKET/NAME", ("s3",), BUCKET_ENDINGS, None, file),
     Outside("s3://BUCKET/NAME", ("s3",), ("",), None, parquet),
     Outside("FOLDER/", ("",), ("/", ".parquet"), None, parquet),
     Outside("a path", ("",), ("",), files, file),
@@ -240,6 +241,8 @@ def _factory(place: str, is_source: bool) -> Callable[..., Any]:
     """Return the source or sink factory for an external endpoint. Raise `ConfigError` if there is none."""
     scheme, mark, rest = place.partition("://")
     scheme, path = (scheme.partition("+")[0], rest.partition("?")[0]) if mark else ("", place)
+    if not os.path.isfile(os.path.expanduser(place)):  # an existing file cannot become a Parquet directory
+        path = path.lower()
     known = [
         endpoint for endpoint in OUTSIDE if (endpoint.source if is_source else endpoint.sink) is not None
     ]

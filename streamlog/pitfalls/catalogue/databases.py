@@ -11,6 +11,33 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Use `sqlite:///FILE`.",
     ),
     Pitfall(
+        "sink-starts-late",
+        "A new sink reads a topic whose first records have been deleted, so its copy is incomplete.",
+        "If it needs them, load them into the topic again. To keep records, set `retention_ms=-1` or "
+        '`cleanup_policy="compact"` on the topic.',
+    ),
+    Pitfall(
+        "sink-missed-deletes",
+        "Compaction removed tombstones while a database sink was stopped, so deleted rows remain in its table.",
+        "Empty the table and run `streamlog connect reset`. To allow longer stops, raise the topic's "
+        "`delete_retention_ms`.",
+    ),
+    Pitfall(
+        "sink-erases-column",
+        "A table has a column that another program fills, and the sink sets it to NULL because records lack it.",
+        "To keep its values, give the column a default other than NULL, or move it to another table.",
+    ),
+    Pitfall(
+        "sink-table-incomplete",
+        "A database sink resumes with an empty or missing table, which gets only the new records.",
+        "To copy all records, empty the table, run `streamlog connect reset` and start the connector again.",
+    ),
+    Pitfall(
+        "output-format-differs",
+        "An output does not have the format that its name suggests.",
+        "To get that format, delete the output and run the connector again, or use another name.",
+    ),
+    Pitfall(
         "invalid-utf8-replaced",
         "A database or Parquet sink stores bytes that are not UTF-8 as U+FFFD.",
         "To keep them, convert the records with `transform=`.",

@@ -1,0 +1,49 @@
+"""Choose the format and compression of an output from its name, such as `orders.tsv` or `orders.CSV.gz`."""
+
+from __future__ import annotations
+
+import os
+from importlib import import_module
+from typing import Final, NamedTuple
+
+ENDINGS: Final = {".csv": "csv", ".tsv": "tsv", ".tab": "tsv", ".log": "text", ".txt": "text"}
+COMPRESSIONS: Final = {
+    ".gz": "gzip",
+    ".gzip": "gzip",
+    ".bz2": "bzip2",
+    ".xz": "xz",
+    ".zst": "zstd",
+    ".zstd": "zstd",
+}
+UNSUPPORTED: Final = (".zip", ".7z", ".tar", ".tgz", ".lz4", ".br", ".avro", ".parquet")
+"""The endings of other formats that a user may expect."""
+BUCKET_ENDINGS: Final = tuple(
+    ending + compression
+    for ending in (".csv", ".tsv", ".jsonl", ".ndjson")
+    for compression in ("", *COMPRESSIONS)
+)
+"""The endings of the S3 endpoints that do not get Parquet files."""
+_MODULES: Final = {"bzip2": "bz2", "xz": "lzma", "zstd": "zstandard"}
+
+
+class OutputFormat(NamedTuple):
+    """The name of a format, and the ending of its compression or an empty string."""
+
+    name: str
+    compression: str = ""
+
+    def compress(self, content: bytes) -> bytes:
+        """Return a complete member or frame. Readers treat several in one file as one stream."""
+        if not self.compression or not content:
+            return content
+        if COMPRESSIONS[self.compression] == "gzip":
+            import gzip
+
+            return gzip.compress(content, 6, mtime=0)
+        return bytes(import_module(_MODULES[COMPRESSIONS[self.compression]]).compress(content))
+
+
+def endings_of(path: str) -> tuple[str, str]:
+    """Return the lowercase endings of a path's format and of its compression. Either may be empty."""
+    stem, ending = os.path.splitext(path.partition("?")[0].lower())
+    return (os.path.splitext(stem)[1], ending) if ending in COMPRESSIONS else (ending, "")
