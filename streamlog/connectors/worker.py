@@ -159,7 +159,8 @@ class Worker:
             name: A unique name of letters, digits, `.`, `_` and `-`.
             sink: A built-in sink, or a function that takes a list of records and returns once they are
                 durably stored.
-            topics: The topic or topics to read.
+            topics: The topic or topics to read. If a source of this worker creates its own topics, as with
+                `topic_per_table`, the sink waits for them.
             **options: The options of `source`, and `max_poll_records`.
 
         Raises:
@@ -169,7 +170,8 @@ class Worker:
         self._check(name, sink if callable(sink) else getattr(sink, "write", None))
         checked = parsed(name, options)
         names = [topics] if isinstance(topics, str) else list(topics)
-        missing = [topic for topic in names if topic not in self._cluster.topics]
+        existing = [topic for topic in names if topic in self._cluster.topics]
+        missing = [topic for topic in names if topic not in existing and not self._may_create_topics()]
         if missing or not names:
             problem = f"no such topic: {', '.join(missing)}" if missing else "no topic to read"
             raise UnknownTopicOrPartitionError(
@@ -177,8 +179,15 @@ class Worker:
                 topic=missing[0] if missing else "",
             )
         check_letters_unread(f"connector {name!r}", tuple(names), checked.errors_deadletterqueue_topic_name)
-        _make_dead_letters(self._cluster, checked, names)
+        _make_dead_letters(self._cluster, checked, existing)
         self._add(SinkConnector(self._cluster, name, checked, sink, names))
+
+    def _may_create_topics(self) -> bool:
+        """Return whether a source of this worker chooses its topics while it runs."""
+        return any(
+            getattr(connector.subject, "names_topics", False) or isinstance(connector.subject, MirrorSource)
+            for connector in self._connectors.values()
+        )
 
     @property
     def copied(self) -> int:

@@ -166,6 +166,9 @@ def _copy(
     with _without_secrets():
         for _, source, target, _ in steps:
             endpoints.check(source, target)
+    steps = sorted(
+        steps, key=lambda step: endpoints.topics_of(step.source) is not None
+    )  # sources create topics
     writes_topics = any(endpoints.topics_of(source) is None for _, source, _, _ in steps)
     with (
         _printing_warnings(terminal),

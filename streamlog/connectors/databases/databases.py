@@ -1,7 +1,7 @@
 """The base class of the SQL dialects, which provides transactions, errors and the behavior of standard SQL.
 
 Whatever differs between databases is an attribute or a method of `Database`, which `postgresql.py`, `mysql.py`
-and `sqlite.py` override. No other module tests which database it is connected to.
+and `sqlite.py` override. No other module of the sink tests which database it is connected to.
 """
 
 from __future__ import annotations

@@ -119,7 +119,10 @@ def is_captured(record: Record) -> bool:
 
 def table_of(record: Record) -> str | None:
     """Return the table named in a record's key, if any."""
-    return None if record.key is None or _TABLE_FIELD not in record.key else entry_of(record).table
+    if record.key is None or _TABLE_FIELD not in record.key:
+        return None
+    table = (_object(record.key, DECODER) or {}).get(TABLE)
+    return table if isinstance(table, str) else None
 
 
 def entry_of(record: Record) -> RowEntry:

@@ -32,14 +32,17 @@ class KeyEquality:
             if (kind := database.key_cast(connection, table.columns[name])) is not None:
                 self.casts[name] = kind
 
+    def operand(self, name: str) -> Any:
+        """Return a key column for a comparison. SQLAlchemy has no operators for domains and money."""
+        column = self._table.columns[name]
+        lacks_operators = hasattr(column.type, "data_type") or is_money(column.type)
+        return sa.type_coerce(column, sa.types.NullType()) if lacks_operators else column
+
     def matches(self, key: Fields) -> list[Any]:
         """Return the conditions that select the row with this key, with parameters named `streamlog_key_N`."""
         conditions = []
         for index, (name, collation) in enumerate(self._keys.items()):
-            column = self._table.columns[name]
-            # SQLAlchemy has no operators for domains and money.
-            if hasattr(column.type, "data_type") or is_money(column.type):
-                column = sa.type_coerce(column, sa.types.NullType())
+            column = self.operand(name)
             value = sa.bindparam(f"streamlog_key_{index}", key.get(name), column.type)
             if name in self.casts:
                 column, value = (

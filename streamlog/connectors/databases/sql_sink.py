@@ -24,13 +24,15 @@ Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from itertools import chain, islice
 from typing import Any, Final
 
 import msgspec
 
 from streamlog import pitfalls
+from streamlog.connectors.databases import refills
 from streamlog.connectors.databases.databases import Database, DependencyError, RowConflictError
 from streamlog.connectors.databases.dialects import database_for
 from streamlog.connectors.databases.entries import (
@@ -47,16 +49,26 @@ from streamlog.connectors.databases.row_changes import DELETE, MOVE, Change, ord
 from streamlog.connectors.databases.row_identity import Identified, RowIdentity
 from streamlog.connectors.databases.row_statements import RowWriter
 from streamlog.connectors.databases.sql_types import sa
+from streamlog.connectors.databases.table_checks import (
+    ErasedColumns,
+    Key,
+    count_other_rows,
+    is_empty,
+    row_key,
+)
 from streamlog.connectors.databases.table_definitions import TableDefinitions
 from streamlog.connectors.databases.table_names import NameSource, TableName, resolve, split
 from streamlog.connectors.databases.tables import ColumnTypeError, Target, has_marker
 from streamlog.connectors.running.refusals import Refusal, Refused
-from streamlog.connectors.running.sink import Sink
+from streamlog.connectors.running.sink import Batches, Sink
+from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 
 OFFSETS: Final = "streamlog_offsets"
+_HISTORY_BATCHES_MAX: Final = 50
+"""The number of earlier batches that are searched for an explanation before a warning."""
 _KEYS_CHECKED: Final = "streamlog_keys_checked"
 """The marker of an offsets table whose connectors have always compared record keys with fields."""
 
@@ -103,6 +115,11 @@ class SqlSink(Sink):
         self._positions: dict[str, int] = {}
         self._moved_keys = MovedKeys()
         self._has_checked_keys = False
+        self._erased_columns = ErasedColumns(database)
+        self._written: Callable[[], Batches] = lambda: iter(())
+        self._own_tables: set[TableName] = set()
+        self._destinations: set[tuple[str, str]] = set()
+        """The places of the current batch, each with the names of its records' tables."""
         self._offsets = offsets = sa.table(
             OFFSETS, sa.column("place"), sa.column("next_offset", sa.BigInteger)
         )
@@ -117,7 +134,7 @@ class SqlSink(Sink):
         self._database.close()
 
     def positions(self) -> Mapping[str, int]:
-        self._targets, self._names = {}, {}
+        self._targets, self._names, self._destinations = {}, {}, set()
         with self._database.transaction() as connection:
             self._database.lock_definition(connection, OFFSETS)
             self._database.new_table(
@@ -131,7 +148,83 @@ class SqlSink(Sink):
             self._positions = dict(map(tuple, connection.execute(sa.select(self._offsets))))
         return self._positions
 
-    def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
+    def prepare(self, connector: str, written: Callable[[], Batches]) -> None:
+        """Rewind the partitions whose records were in a table that has been dropped."""
+        self._written = written
+        recorded = refills.written_tables(self.positions())
+        tables = {table for place, table in recorded if place.startswith(f"{connector} ")}
+        with self._database.transaction() as connection:
+            if self._table:
+                tables &= {resolve(self._database, connection, self._table, NameSource.OPTION)}
+            inspector = sa.inspect(connection)
+            dropped = {table for table in tables if not inspector.has_table(table.name, table.schema)}
+        self._own_tables = tables - dropped
+        if rewound := refills.rewound(self._positions, dropped):
+            self._apply([], rewound)
+
+    def check_target(self) -> None:
+        """Warn of emptied tables. They are not refilled, because a program may remove rows as it processes them."""
+        empty = set()
+        with suppress(ConnectorError), self._database.transaction() as connection:  # it may only have INSERT
+            empty = {table for table in self._own_tables if is_empty(connection, table)}
+        filled = set()
+        for records in islice(self._written(), _HISTORY_BATCHES_MAX if empty else 0):
+            for name, entries in self._by_table(records or []).items():
+                if target := self._existing(name, entries[0].record):
+                    filled.add(target.name)
+                    if target.constraints.triggers or any(entry.fields is None for entry in entries):
+                        empty.discard(target.name)  # the sink itself may have left it empty
+        for table in filled & empty:
+            message = "it is empty, and the records that the connector has already read are not written again"
+            pitfalls.warn("sink-table-incomplete", f"table {table.name!r}", message, count=0)
+
+    def select(
+        self, records: list[Record], originals: list[Record], positions: Mapping[str, int]
+    ) -> list[Record]:
+        """Note the tables of a batch. During a refill, omit the records that their tables already have."""
+        routes = [
+            (original.topic, original.partition, self._table or table_of(record) or record.topic)
+            for record, original in zip(records, originals, strict=True)
+        ]
+        by_partition = {at.place.split(" ")[1]: at for at in current_positions(positions).values()}
+        firsts, self._destinations = {}, set()
+        for route, (record, last) in dict(
+            zip(routes, zip(records, originals, strict=True), strict=True)
+        ).items():
+            position, name = by_partition[f"{last.topic}-{last.partition}"], route[2]
+            is_refill = position.key in self._positions and refills.refill_end(
+                self._positions, position.place
+            )
+            if is_refill and not self._invalid_table(name, record):
+                with self._database.transaction() as connection:
+                    table = self._resolve(connection, name, record)
+                firsts[route] = refills.first_needed(self._positions, position.place, table)
+            if last.offset >= firsts.get(route, 0):
+                self._destinations.add((position.place, name))
+        if not firsts:
+            return list(records)
+        return [
+            record for at, record in enumerate(records) if originals[at].offset >= firsts.get(routes[at], 0)
+        ]
+
+    def count_other_rows(self, batches: Batches) -> Mapping[str, int]:
+        keys: dict[Target, set[Key | None]] = {}
+        for records in batches:
+            if records is None:  # rows may come from records that retention has deleted
+                return {}
+            for name, entries in self._by_table(records).items():
+                if target := self._existing(name, entries[0].record):
+                    keys.setdefault(target, set()).update(row_key(target, entry) for entry in entries)
+        recorded = refills.written_tables(self._positions)
+        return {
+            target.table.fullname: count
+            for target, found in keys.items()
+            if _marker(target) not in self._positions
+            and len({place.split(" ")[0] for place, table in recorded if table == target.name}) <= 1
+            and (count := count_other_rows(self._database, target, list(filter(None, found))))
+        }
+
+    def check_written_records(self, connector: str, batches: Batches) -> None:
         """Find the tables that an earlier release has left identified by fields. This runs once per connector."""
         done = f"keys checked by {connector}"
         if self._has_checked_keys or done in self._positions:
@@ -178,13 +271,40 @@ class SqlSink(Sink):
     def _write(self, records: list[Record], positions: Mapping[str, int], may_wait: bool) -> bool:
         moved = self._moved_keys.find(records)
         if moved or not self._bulk_load(records, positions):
-            positions = dict(positions)
-            if not self._write_changes(
-                records, self._changes(records, positions, moved), positions, may_wait
-            ):
+            markers: dict[str, int] = {}
+            changes = self._changes(records, markers, moved)
+            if not self._write_changes(records, changes, self._with_tables(positions) | markers, may_wait):
                 return False
         self._moved_keys.on_written()
         return True
+
+    def _with_tables(self, positions: Mapping[str, int]) -> dict[str, int]:
+        """Add the rows of `refills.py` to the positions of the current batch."""
+        written = [
+            (place, self._targets[name].name) for place, name in self._destinations if name in self._targets
+        ]
+        return {**positions, **refills.after_write(self._positions, positions, written)}
+
+    def _check_not_dropped(self, name: str) -> None:
+        """Before a table is created, rewind if it has had records. Raise `ConnectionError` to read them again."""
+        if rewound := refills.rewound(self._positions, [self._names[name]]):
+            self._apply([], rewound)
+            raise ConnectionError(f"table {name!r} was dropped, so its records will be written again")
+        stored = current_positions(self._positions)
+        for place in (place for place, table in self._destinations if table == name and place in stored):
+            if stored[place].offset and refills.refill_end(self._positions, place) is None:
+                message = (
+                    "it is missing, and is created without the records that the connector has already read"
+                )
+                pitfalls.warn("sink-table-incomplete", f"table {name!r}", message, count=0)
+
+    def _check_erased_columns(self, name: str, records: list[Record]) -> None:
+        def history() -> Iterator[RowEntry]:
+            for batch in chain([records], islice(self._written(), _HISTORY_BATCHES_MAX)):
+                yield from self._by_table(batch or []).get(name, ())
+
+        if name in self._targets and not pitfalls.is_ignored("sink-erases-column"):
+            self._erased_columns.check(self._targets[name], map(entry_of, records), history)
 
     def _write_changes(
         self, records: list[Record], changes: list[Change], positions: Mapping[str, int], may_wait: bool
@@ -206,11 +326,11 @@ class SqlSink(Sink):
     # -- records to changes ----------------------------------------------------------------------------------
 
     def _changes(
-        self, records: list[Record], positions: dict[str, int], moved: dict[int, bool]
+        self, records: list[Record], markers: dict[str, int], moved: dict[int, bool]
     ) -> list[Change]:
         """Convert records to changes, creating and altering tables as needed. Raise `Refused` for misfits.
 
-        The marker of each table that the changes cause to be identified by fields is added to `positions`.
+        The marker of each table that the changes cause to be identified by fields is added to `markers`.
         """
         by_table = self._by_table(records)
         changes: list[Change] = []
@@ -220,13 +340,14 @@ class SqlSink(Sink):
                 refused += [(entry.record, error) for entry in entries]
             else:
                 identified = self._table_changes(name, entries)
+                self._check_erased_columns(name, [entry.record for entry in entries])
                 changes += self._identity.without_outdated(identified, moved) if moved else identified.changes
                 refused += identified.refused
                 if (
                     identified.is_by_fields
                     and (marker := _marker(self._targets[name])) not in self._positions
                 ):
-                    positions[marker] = 0
+                    markers[marker] = 0
         if refused:
             raise Refused(refused)
         if len(by_table) > 1:
@@ -266,6 +387,8 @@ class SqlSink(Sink):
             errors = [(entry.record, self._definitions.invalid_name(entry, target)) for entry in entries]
             if refused := [(record, error) for record, error in errors if error is not None]:
                 return Identified([], list(refused), False)
+            if target is None:
+                self._check_not_dropped(name)
             target = self._load(name, entries[0].record, entries)
         if target is None:
             return Identified([], [], False)
@@ -328,8 +451,8 @@ class SqlSink(Sink):
         """Bulk-load the records if all match their table. Otherwise write nothing and return `False`."""
         if not copies(self._database, len(records)):
             return False
-        names = {self._table or table_of(record) or record.topic for record in records}
-        target = self._existing(names.pop(), records[0]) if len(names) == 1 else None
+        name, *others = {self._table or table_of(record) or record.topic for record in records}
+        target = None if others else self._existing(name, records[0])
         if target is None or target.decoder is None:
             return False
         declared = {types_of(record.headers) for record in records} if target.untyped else ()
@@ -342,8 +465,9 @@ class SqlSink(Sink):
         if rows is None:
             return False
         upsert = self._database.upsert(target.table, target.keys, columns) if target.keys else None
+        self._check_erased_columns(name, records)
         try:
-            with self._transaction(positions, defers=False) as connection:
+            with self._transaction(self._with_tables(positions), defers=False) as connection:
                 copy_rows(self._database, connection, target.table, columns, rows, upsert)
         except ValueError:  # the database rejected a row
             return False

@@ -10,6 +10,8 @@ import msgspec
 from streamlog.client.groups.worker import check_finished
 from streamlog.record import Record
 
+Batches = Iterator[list[Record] | None]
+
 
 class BatchLimits(msgspec.Struct, frozen=True):
     """A sink's batch size. A batch is delivered when any limit is reached, or at the end of the input."""
@@ -50,8 +52,22 @@ class Sink:
     """Write records and positions atomically. After `Refused`, which writes nothing, the rest is retried."""
     write_if_complete: Callable[[list[Record], Mapping[str, int]], bool]
     """Like `write`, but write nothing and return `False` if later records might complete the batch."""
+    count_other_rows: Callable[[Batches], Mapping[str, int]]
+    """Return, by table, the number of rows that none of these records identifies, unless it is 0."""
 
-    def check_written_records(self, connector: str, batches: Iterator[list[Record] | None]) -> None:
+    def prepare(self, connector: str, written: Callable[[], Batches]) -> None:
+        """Correct the stored positions before they are read. `written` rereads the records before them."""
+
+    def check_target(self) -> None:
+        """Warn if the target has lost records before `positions`. This is not called after a reset."""
+
+    def select(
+        self, records: list[Record], originals: list[Record], positions: Mapping[str, int]
+    ) -> list[Record]:
+        """Return a new list of the records that `write` needs. `originals` has them as before the transform."""
+        return list(records)
+
+    def check_written_records(self, connector: str, batches: Batches) -> None:
         """Inspect the records before `positions`. They are read on demand; `None` represents deleted ones."""
 
     def remedy_for_replacing(self, record: Record) -> str | None:

@@ -16,7 +16,7 @@ Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combine
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import cached_property
 from operator import attrgetter, is_not
@@ -26,7 +26,7 @@ from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.timelines import Timelines
 from streamlog.client.consuming.consumer import engine_of
-from streamlog.client.groups.consumer_group import SINK_PREFIX, committed_with_metadata
+from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
@@ -35,9 +35,11 @@ from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
 from streamlog.connectors.running.replaced_rows import ReplacedRows
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
+from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.errors import CommitFailedError, IllegalStateError
 from streamlog.record import Record, TopicPartition
+from streamlog.runtime import WARNING
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -50,7 +52,9 @@ if TYPE_CHECKING:
 
 CONVERSION: Final = "VALUE_CONVERTER"
 """The stage at which a record that does not match its schema is rejected."""
-POLL_SECONDS: Final = 0.25
+TOPIC_POLL_MS: Final = 50
+TOPIC_POLLS_QUIET: Final = 600
+"""The number of checks for a missing topic before the wait is logged."""
 KAFKA_CONNECT: Final = "connector-consumer-"
 """The client ID prefix of Kafka Connect's sink consumers. The connector's name and a number follow it."""
 ID_CHARACTERS: Final = 12
@@ -82,6 +86,10 @@ class SinkConnector(Connector):
         self._timelines = Timelines(cluster)
         self._positions = SinkPositions(cluster, name, self._sink, self._timelines)
         self._replaced_rows = ReplacedRows(cluster, topics, self._sink)
+        self._records = SinkHistory(self, self._positions.stored_offset, self._prepared)
+        self._has_checked_start = False
+        self._awaited = [topic for topic in topics if topic not in cluster.topics]
+        """The topics that a source of the same worker has yet to create."""
         self._batch: list[Record] = []
         self._batch_bytes = 0
         self._batch_since_ms = 0
@@ -139,10 +147,14 @@ class SinkConnector(Connector):
 
     def _work(self) -> None:
         TOPICS_READ.set(tuple(self.topics))
+        if not self._wait_for_topics():
+            return
+        self._has_checked_start = False
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)
                 stack.callback(self._history.save)
+                self._records.check_start(self._group().offsets().__contains__)
             letters = None
             if self._options.errors_deadletterqueue_topic_name is not None:
                 letters = stack.enter_context(self.cluster.producer(max_request_size=LETTER_BYTES_MAX))
@@ -159,6 +171,20 @@ class SinkConnector(Connector):
                 )
             )
             self._copy(self._consumer, letters)
+
+    def _wait_for_topics(self) -> bool:
+        """Return whether the topics exist, or `False` if stopped. Fail if the sources end without creating them."""
+        polls = 0
+        while self._awaited and not self.is_stopping:
+            have_sources_ended, existing = self.is_ending, list(self.cluster.topics)
+            self._awaited = [topic for topic in self._awaited if topic not in existing]
+            problem = f"no such topic: {', '.join(self._awaited)}; available topics: {', '.join(existing)}"
+            if self._awaited and have_sources_ended:
+                raise IllegalStateError(problem)
+            if (polls := polls + 1) == TOPIC_POLLS_QUIET:
+                self._log.log(WARNING, "connector %s is waiting for a source: %s", self.name, problem)
+            self._sleep(TOPIC_POLL_MS)
+        return not self._awaited
 
     def _check_members(self) -> None:
         """Raise `IllegalStateError` if a Kafka Connect connector of the same name is in the group."""
@@ -359,9 +385,10 @@ class SinkConnector(Connector):
         positions = self._positions.offer(self._consumer, partitions)
         while True:
             try:
+                needed = self._sink.select(made, originals, positions)
                 if not may_wait:
-                    self._sink.write(list(made), positions)
-                elif not self._sink.write_if_complete(list(made), positions):
+                    self._sink.write(needed, positions)
+                elif not self._sink.write_if_complete(needed, positions):
                     return False
                 self._replaced_rows.on_written(made)
                 return True
@@ -396,6 +423,8 @@ class SinkConnector(Connector):
     def _while_paused(self) -> None:
         assert self._consumer is not None
         self._hold(self._consumer, 1000, lambda: self.is_paused)
+        if not self.is_paused:
+            self._records.check_tombstones(self._sink)
 
     def _hold(self, consumer: Consumer, ms: int, waits: Callable[[], bool] = lambda: True) -> None:
         """Wait with all partitions paused, polling to remain a member of the group."""
@@ -426,31 +455,23 @@ class SinkConnector(Connector):
         """Seek to the positions stored in the target system."""
         assert self._consumer is not None
         self._discard_buffered(partitions)
+        self._sink.prepare(self.name, self._records.batches)
         self._positions.load()
-        self._sink.check_written_records(self.name, self._written_records())
-        self._positions.resume(self._consumer, partitions, committed_with_metadata(self._group(), partitions))
+        self._sink.check_written_records(self.name, self._records.batches())
+        commits = committed_with_metadata(self._group(), partitions)
+        if partitions and not self._has_checked_start:
+            resets = {tp for tp, commit in commits.items() if commit.metadata == RESET}
+            self._records.check_start(lambda tp: tp in resets or self._positions.stored_offset(tp))
+            self._records.check_tombstones(self._sink)
+            if not resets:
+                self._sink.check_target()
+            self._has_checked_start = True
+        self._positions.resume(self._consumer, partitions, commits)
 
-    def _written_records(self) -> Iterator[list[Record] | None]:
-        """Yield the records before the stored positions as the sink receives them, and `None` for deleted ones."""
-        with self.cluster.consumer(
-            isolation_level="read_committed", auto_offset_reset="earliest"
-        ) as consumer:
-            partitions = [
-                partition.topic_partition for name in self.topics for partition in self.cluster.topic(name)
-            ]
-            for tp, end in consumer.end_offsets(partitions).items():
-                end = min(end, self._positions.stored_offset(tp))
-                consumer.assign([tp])
-                if end and consumer.beginning_offsets([tp])[tp]:
-                    yield None
-                while consumer.position(tp) < end:
-                    if self.is_stopping:
-                        raise IllegalStateError(f"connector {self.name!r} was stopped")
-                    polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
-                    records = records_for(
-                        self._group_id, [record for record in polled if record.offset < end]
-                    )
-                    yield [made for made, _ in self.refusals.changed(self._decoded(records, [])[0], [])]
+    def _prepared(self, polled: list[Record]) -> list[Record]:
+        """Return records as the sink receives them, without reporting the rejected ones."""
+        decoded, _ = self._decoded(records_for(self._group_id, polled), [])
+        return [made for made, _ in self.refusals.changed(decoded, [])]
 
     def _is_at_end(self, consumer: Consumer) -> bool:
         partitions = list(consumer.assignment)

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from streamlog.client.cluster.derived_topics import readable_config
-from streamlog.client.cluster.internals import backend_of, runtime_of
+from streamlog.client.cluster.expired_tombstones import may_have_missed_tombstones
+from streamlog.client.cluster.internals import backend_of
 from streamlog.errors import AuthorizationError
 from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams.deployment.changes import is_same_move
@@ -86,14 +86,7 @@ def _count_undeleted(
     cluster: Cluster, topic: str, changelog: str, committed: Mapping[TopicPartition, int], saved_ms: int
 ) -> int:
     """Return the number of a table's rows that its topic has no trace of, after a pause that outlasted tombstones."""
-    config, partitions = readable_config(cluster, topic), cluster.topic(topic)
-    paused_ms = runtime_of(cluster).clock.wall_ms() - saved_ms
-    if (
-        "compact" not in config.get("cleanup.policy", "")
-        or paused_ms < int(config.get("delete.retention.ms", 0))
-        or any(partition.log_start_offset for partition in partitions)  # retention removes keys too
-        or all(committed.get(part.topic_partition, 0) >= part.high_watermark for part in partitions)
-    ):
+    if not may_have_missed_tombstones(cluster, topic, committed, lambda time_ms: saved_ms > time_ms):
         return 0
     rows: set[bytes | None] = set()
     for columns in read_committed(cluster, changelog, {}, ("key", "value")):

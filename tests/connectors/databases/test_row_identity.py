@@ -29,7 +29,7 @@ def test_emptied_table_is_identified_by_record_keys_again(cluster, url: str) -> 
     send(cluster, "t", (b"1", {"n": 1}), (b"2", {"n": 2}), (b"1", None))
     export(cluster, url, "t")
     assert run(url, "SELECT * FROM t") == [(2, 2)]
-    assert run(url, "SELECT count(*) FROM streamlog_offsets") == [(1,)]
+    assert run(url, "SELECT count(*) FROM streamlog_offsets WHERE place LIKE 'fields%'") == [(0,)]
 
 
 def test_rejected_record_decides_nothing(cluster, url: str) -> None:

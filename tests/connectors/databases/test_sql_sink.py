@@ -54,7 +54,9 @@ def test_records_cannot_write_to_the_offsets_table(cluster, url: str) -> None:
     assert [letter.key for letter in cluster.topic("letters")[0].read()] == [
         b'{"__table":"Streamlog_Offsets"}'
     ]
-    [(place, offset)] = run(url, "SELECT place, next_offset FROM streamlog_offsets")
+    [(place, offset)] = run(
+        url, "SELECT place, next_offset FROM streamlog_offsets WHERE place LIKE 'export %'"
+    )
     assert place.startswith("export t-0 ") and offset == 2
     assert run(url, "SELECT id, a FROM t") == [("2", 1)]
 

@@ -16,6 +16,7 @@ from streamlog.errors import ConnectorError
 from tests.connectors.conftest import cluster
 from tests.connectors.databases import (
     test_batches,
+    test_changed_tables,
     test_column_types,
     test_first_types,
     test_query_source,
@@ -35,6 +36,7 @@ globals().update(
     (name, test)
     for module in (
         test_batches,
+        test_changed_tables,
         test_column_types,
         test_first_types,
         test_query_source,

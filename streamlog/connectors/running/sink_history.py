@@ -1,0 +1,100 @@
+"""Reread a sink's topics, and warn of the records that they lost before the sink read them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from streamlog import pitfalls
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.expired_tombstones import may_have_missed_tombstones
+from streamlog.connectors.running.sink import Sink
+from streamlog.errors import IllegalStateError
+from streamlog.errors.wording import plural
+
+if TYPE_CHECKING:
+    from streamlog.client.consuming.consumer import Consumer
+    from streamlog.connectors.running.connector import Connector
+    from streamlog.record import Record, TopicPartition
+
+POLL_SECONDS: Final = 0.25
+
+
+class SinkHistory:
+    """The records in one connector's topics."""
+
+    def __init__(
+        self,
+        connector: Connector,
+        stored_offset: Callable[[TopicPartition], int],
+        prepare: Callable[[list[Record]], list[Record]],
+    ) -> None:
+        """Create the history. `prepare` converts polled records to those that the sink receives."""
+        self._connector, self._cluster = connector, connector.cluster
+        self._stored_offset, self._prepare = stored_offset, prepare
+
+    def batches(self, only_written: bool = True) -> Iterator[list[Record] | None]:
+        """Yield the records before the stored positions, or else all of them. `None` represents deleted ones."""
+        with self._consumer() as consumer:
+            for tp, last in consumer.end_offsets(self._partitions(*self._connector.topics)).items():
+                end = min(last, self._stored_offset(tp)) if only_written else last
+                consumer.assign([tp])
+                if end and consumer.beginning_offsets([tp])[tp]:
+                    yield None
+                yield from map(self._prepare, self._read(consumer, tp, end))
+
+    def check_start(self, has_position: Callable[[TopicPartition], object]) -> None:
+        """Warn of each topic that is new to the sink, and whose first records have been deleted."""
+        for topic in self._connector.topics:
+            if any(map(has_position, self._partitions(topic))):
+                continue
+            count = sum(partition.log_start_offset for partition in self._cluster.topic(topic))
+            if count and readable_config(self._cluster, topic).get("cleanup.policy") != "compact":
+                message = f"its copy lacks up to {plural(count, 'record')} that the topic has already deleted"
+                subject = f"connector {self._connector.name!r} on topic {topic!r}"
+                pitfalls.warn("sink-starts-late", subject, message, count=0)
+
+    def check_tombstones(self, sink: Sink) -> None:
+        """Warn if the sink has rows whose tombstones were removed while it was stopped."""
+        if not hasattr(sink, "count_other_rows") or pitfalls.is_ignored("sink-missed-deletes"):
+            return
+        if any(map(self._may_have_missed_tombstones, self._connector.topics)):
+            for table, count in sink.count_other_rows(self.batches(only_written=False)).items():
+                message = (
+                    f"it has {plural(count, 'row')} whose key is not in the topic. The sink was stopped for longer "
+                    "than delete.retention.ms, so compaction may have removed tombstones before they were read"
+                )
+                pitfalls.warn("sink-missed-deletes", f"table {table!r}", message, count=0)
+
+    def _may_have_missed_tombstones(self, topic: str) -> bool:
+        offsets = {tp: offset for tp in self._partitions(topic) if (offset := self._stored_offset(tp))}
+        has_read_since = partial(self._has_read_since, offsets)
+        if not offsets or not may_have_missed_tombstones(self._cluster, topic, offsets, has_read_since):
+            return False
+        with self._consumer() as consumer:  # a removed tombstone leaves a gap in the offsets
+            for tp, end in consumer.end_offsets(list(offsets)).items():
+                consumer.assign([tp])
+                consumer.seek(tp, offsets[tp])
+                if sum(map(len, self._read(consumer, tp, end))) < end - offsets[tp]:
+                    return True
+        return False
+
+    def _has_read_since(self, offsets: Mapping[TopicPartition, int], time_ms: int) -> bool:
+        """Return whether the sink has written a record from this time or later."""
+        with self._consumer() as consumer:
+            firsts = consumer.offsets_for_times(dict.fromkeys(offsets, max(time_ms, 0)))
+        return any(first is not None and first.offset < offsets[tp] for tp, first in firsts.items())
+
+    def _read(self, consumer: Consumer, tp: TopicPartition, end: int) -> Iterator[list[Record]]:
+        while consumer.position(tp) < end:
+            if self._connector.is_stopping:
+                raise IllegalStateError(f"connector {self._connector.name!r} was stopped")
+            polled = consumer.poll(POLL_SECONDS, max_records=Sink.records_max)
+            yield [record for record in polled if record.offset < end]
+
+    def _consumer(self) -> Consumer:
+        return self._cluster.consumer(isolation_level="read_committed", auto_offset_reset="earliest")
+
+    def _partitions(self, *topics: str) -> list[TopicPartition]:
+        return [partition.topic_partition for name in topics for partition in self._cluster.topic(name)]
