@@ -107,7 +107,7 @@ def encoder(cluster: Any, arguments: argparse.Namespace, is_key: bool) -> Encode
     def convert(data: bytes, row_headers: Headers) -> bytes:
         if is_key and shape.kind in ("string", "uuid") and not data.startswith(b'"'):
             data = msgspec.json.encode(data.decode(errors="replace"))
-        elif not is_key and (types := types_of(row_headers)):
+        elif not is_key and (types := types_of(row_headers)) and not types.is_native:
             data = _typed_cells(msgspec.json.decode(data), types.specs, strings, exact)
         try:
             encoded: bytes = encode(data)
