@@ -26,7 +26,7 @@ def sales(cluster, tmp_path):
         csv.writer(file).writerows(SALES)
     cluster.create_topic("sales", partitions=2)
     with connectors.Worker(cluster) as worker:
-        worker.source("load", connectors.files(tmp_path / "sales.csv"), to="sales")
+        worker.source("load", connectors.files(tmp_path / "sales.csv", format="csv"), to="sales")
         worker.sink("archive", lambda records: None, "sales")
         worker.run(stop_at_end=True)
 
@@ -70,7 +70,7 @@ def test_created_stream_is_listed(cluster, open_page):
 def test_connectors_are_filtered_and_controlled(cluster, open_page):
     page = open_page(cluster, "/connectors", allow_changes=True)
     listed = page.locator("#list td .name")
-    expect(listed).to_have_text(["archive", "load"])
+    expect(listed).to_have_text(["load", "archive"])
     page.locator("#filter input").press_sequentially("Sink sales\n")
     expect(listed).to_have_text(["archive"])
     page.click("button[value=pause]")

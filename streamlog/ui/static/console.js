@@ -320,8 +320,10 @@ function sourceEntry([name, kind]) {
 
 function filterSources() {
   const text = byId("source-filter").value.trim().toLowerCase();
+  const internal = new Set(byId("workbench").dataset.internal.split(" "));
   for (const entry of byId("sources").children) {
-    entry.hidden = text ? !entry.dataset.name.toLowerCase().includes(text) : entry.dataset.name.startsWith("_");
+    const { name } = entry.dataset;
+    entry.hidden = text ? !name.toLowerCase().includes(text) : name.startsWith("_") || internal.has(name);
   }
 }
 

@@ -110,14 +110,14 @@ def sql() -> Response:
     if not site.is_kafka:
         note_topics(topic_ids(site.cluster))
     query, run_id = _query()
+    sampled, is_internal = site.sampler.partitions.result.topics, site.sampler.components.result.is_internal
+    internal = dict.fromkeys(filter(is_internal, sampled))
     topics = [
-        name
-        for name, topic in site.sampler.partitions.result.topics.items()
-        if topic.records and name[0] != "_"
+        name for name, topic in sampled.items() if topic.records and name[0] != "_" and name not in internal
     ]
     data: dict[str, Any] = {"statement": "", "result": None, "history": site.statements}
     if query is None:
-        return render("sql.html", data, is_live=False, topics=topics[:3])
+        return render("sql.html", data, is_live=False, topics=topics[:3], internal=internal)
     if not is_poll():
         query.wait(JSON_WAIT_MS if is_json() and not query.is_live else WAIT_MS)
     is_running, rows, columns = not query.is_done, query.rows, query.columns
@@ -149,6 +149,7 @@ def sql() -> Response:
         data,
         is_live=is_running,
         poll_url=here(run=run_id),
+        internal=internal,
         cells=cells,
         names=[visible(name, 80) for name in columns[:COLUMNS_MAX]],
         numeric=numeric,
