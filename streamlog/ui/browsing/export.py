@@ -7,7 +7,6 @@ import io
 from base64 import b64encode
 from collections.abc import Iterable, Iterator, Sequence
 from decimal import Decimal
-from tempfile import SpooledTemporaryFile
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -83,6 +82,8 @@ def fields_as_csv(cluster: Cluster, scanner: Scanner, ranges: Ranges) -> Iterato
 
     A value that is not an object, or whose fields exceed `FIELDS_MAX`, is also written whole, as `rowvalue`.
     """
+    from tempfile import SpooledTemporaryFile
+
     names: dict[str, None] = {}
     own_count = 4
     with SpooledTemporaryFile(SPOOL_BYTES) as spool:
