@@ -151,6 +151,9 @@ nav:
       - internals/clients.md
       - internals/forks.md
       - internals/listener.md
+      - internals/sql.md
+      - internals/console.md
+      - internals/schemas.md
       - internals/simulation.md
       - internals/performance.md
       - internals/nexmark.md
