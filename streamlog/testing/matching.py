@@ -10,6 +10,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from streamlog.values.branches import without_tags
+
 if TYPE_CHECKING:
     from collections.abc import Callable
 
@@ -57,7 +59,7 @@ def _meanings(data: bytes) -> Iterator[Any]:
     """Yield the values that data can be decoded to."""
     if isinstance(data, RegisteredData):
         yield data.decoded.value
-        data = data.decoded.json
+        data = without_tags(data.decoded.json) if data.decoded.schema.type == "AVRO" else data.decoded.json
     try:
         yield json.loads(data)
     except ValueError:
