@@ -18,11 +18,7 @@ from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import CompiledExpression
-from streamlog.sql.columns.time_strings import (
-    is_time_string,
-    normalized_parameter,
-    normalized_time,
-)
+from streamlog.sql.columns.time_strings import is_time_string, normalized_parameter, normalized_time
 from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
 from streamlog.sql.functions.types import (
     ANY,

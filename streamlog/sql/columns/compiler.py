@@ -32,10 +32,7 @@ from streamlog.sql.columns.coercion import Coercion, is_parsed
 from streamlog.sql.columns.counted_casts import PARSING_FUNCTIONS, Conversion, reported
 from streamlog.sql.columns.fast_forms import Variable, fast_form
 from streamlog.sql.columns.scope import CompiledExpression, ParameterValues, Scope
-from streamlog.sql.columns.time_strings import (
-    is_time_string,
-    normalized_time,
-)
+from streamlog.sql.columns.time_strings import is_time_string, normalized_time
 from streamlog.sql.columns.vectors import operate
 from streamlog.sql.execution import warn
 from streamlog.sql.functions.constants import check_constants

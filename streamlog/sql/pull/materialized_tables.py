@@ -24,10 +24,7 @@ from streamlog.client.cluster.cluster import Cluster
 from streamlog.columns import Columns
 from streamlog.errors import IllegalStateError
 from streamlog.sql import syntax
-from streamlog.sql.columns.time_strings import (
-    is_time_string,
-    spelling_range,
-)
+from streamlog.sql.columns.time_strings import is_time_string, spelling_range
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
 from streamlog.sql.functions.types import SqlType, cast
 from streamlog.sql.parsing.tree_transforms import conditions_of

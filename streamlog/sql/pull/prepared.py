@@ -14,9 +14,7 @@ import msgspec
 from streamlog.sql import syntax
 from streamlog.sql.columns.plan import ExpressionEvaluator
 from streamlog.sql.columns.scope import ParameterValues
-from streamlog.sql.columns.time_strings import (
-    is_time_string,
-)
+from streamlog.sql.columns.time_strings import is_time_string
 from streamlog.sql.functions.registry import FUNCTIONS, ScalarFunction
 from streamlog.sql.functions.types import type_of_parameter
 from streamlog.sql.parsing.tree_transforms import parts_of
