@@ -104,7 +104,7 @@ nav:
       - Connectors:
           - Running connectors: connectors.md
           - Log files: log-files.md
-          - CSV and JSON files: csv.md
+          - CSV, JSON and Parquet files: csv.md
           - Databases: databases.md
           - Import a database: database-import.md
           - PostgreSQL change data capture (CDC): postgresql-cdc.md
@@ -154,6 +154,9 @@ nav:
       - internals/sql.md
       - internals/console.md
       - internals/schemas.md
+      - internals/connectors.md
+      - internals/database-sink.md
+      - internals/file-and-http-connectors.md
       - internals/simulation.md
       - internals/performance.md
       - internals/nexmark.md
