@@ -117,10 +117,10 @@ def test_undeclared_topic_has_the_types_of_the_table(cluster):
 
 
 @pytest.mark.parametrize("type", ["INT", "STRING"])
-def test_query_created_before_the_first_rows_reports_their_keys(cluster, caplog, type):
+def test_query_created_before_the_first_rows_reports_their_keys(cluster, type):
     cluster.sql(f"CREATE TABLE t (id {type} PRIMARY KEY, n INT) WITH (partitions=2)")
     cluster.sql(f"CREATE STREAM s (id {type} KEY, m INT) WITH (partitions=2)")
     cluster.sql("CREATE STREAM j AS SELECT s.id, m, n FROM s JOIN t ON s.id = t.id")
     send(cluster, "t", ({"id": 1}, {"n": 1}))
-    rows(cluster, "SELECT * FROM j")
-    assert "DROP the query and create it again" in caplog.text
+    result = cluster.sql("SELECT * FROM j")
+    assert not list(result) and "DROP the query and create it again" in result.warnings[0].message

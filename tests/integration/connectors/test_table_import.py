@@ -8,11 +8,14 @@ import pytest
 from streamlog import connectors
 from streamlog.connectors.databases import query_source
 from tests.connectors.conftest import cluster
+from tests.connectors.databases import test_table_source
 from tests.connectors.databases.helpers import run
-from tests.connectors.databases.test_table_source import *  # noqa: F403
 from tests.integration.connectors.sql_servers import only_postgresql, postgresql, url
 
 __all__ = ["cluster", "postgresql", "url"]
+
+small_batches = test_table_source.small_batches
+globals().update({name: test for name, test in vars(test_table_source).items() if name.startswith("test_")})
 
 
 @only_postgresql

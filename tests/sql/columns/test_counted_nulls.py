@@ -61,7 +61,7 @@ def test_message_names_the_cast_and_the_value(cluster):
         ("(v INT) WITH (value_format='DELIMITED')", "", "x"),
         ("(v BIGINT) WITH (value_format='KAFKA')", pack(">q", 1), b"\x01"),
         ("(v INT KEY, n INT)", ("1", "{}"), ("x", "{}")),
-        ("(v INT KEY, w INT KEY, n INT)", ("[1,2]", "{}"), ('{"v":1,"w":2}', "{}")),
+        ("(v INT KEY, w INT KEY, n INT)", ("[1,2]", "{}"), ('{"v":1,"x":2}', "{}")),
         ("", '{"v":1}', "not JSON"),
     ],
 )
