@@ -89,7 +89,10 @@ nav:
       - Multiple processes: processes.md
       - deployment.md
       - asyncio: asyncio.md
-      - Streams, windows and event time: streams.md
+      - Streams: streams.md
+      - Aggregations and windows: streams-aggregations.md
+      - Joins: streams-joins.md
+      - Custom state and timers: streams-state.md
       - Operating streams applications: streams-operations.md
       - streams-deploying.md
       - SQL:
@@ -151,6 +154,7 @@ nav:
       - internals/clients.md
       - internals/forks.md
       - internals/listener.md
+      - internals/streams.md
       - internals/sql.md
       - internals/console.md
       - internals/schemas.md
