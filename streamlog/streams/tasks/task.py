@@ -207,8 +207,7 @@ class Task:
         """The steps that must finish before the first chunk: the tables that rows are joined with."""
         by_row: set[int] = set()
         for number, node in enumerate(plan.nodes):
-            is_inline = isinstance(node, RepartitionNode) and node.is_inline
-            if (node.is_by_row or is_inline) and number not in first:
+            if node.is_by_row and number not in first:
                 _, parents, _ = self._steps[number]
                 if (by_row if node.kind == "merge" else by_row | first).issuperset(parents) and (
                     not parents or parents[0] in by_row

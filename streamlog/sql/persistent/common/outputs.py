@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from copy import copy
 from decimal import Decimal
-from itertools import chain
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -24,7 +23,6 @@ from streamlog.sql.typedefs import Parameters
 from streamlog.streams.rows.batch import has_none
 from streamlog.streams.rows.copies import read_only
 from streamlog.streams.rows.typedefs import AnyStream
-from streamlog.streams.tasks.task import CHUNK_RECORDS
 
 if TYPE_CHECKING:
     from streamlog.sql.formats.event_time import EventTime
@@ -46,11 +44,6 @@ def serialized(
     computes, encode = [rows.compute(column) for column in columns], target.encoder()
 
     def select(some: list[Any]) -> list[Any]:
-        if (
-            len(some) > 2 * CHUNK_RECORDS
-        ):  # each column is a pass over the rows, so keep them in the CPU cache
-            starts = range(0, len(some), CHUNK_RECORDS)
-            return list(chain.from_iterable(select(some[start : start + CHUNK_RECORDS]) for start in starts))
         found = encode([compute(some) for compute in computes], len(some))
         if has_none(some):
             return [None if row is None else value for row, value in zip(some, found, strict=True)]
