@@ -39,6 +39,7 @@ CODEC: Final = "streamlog.wire.protocol.codec"
 SCRAM: Final = "streamlog.wire.security.scram"
 """Both are imported as plug-ins, because `wire` is in the same layer."""
 RETRY_MS: Final = 100
+SHARE_KEY_TYPE: Final = 2
 _TLS_OPTIONS: Final = (
     "ssl.ca.location",
     "ssl.ca.pem",
@@ -65,17 +66,35 @@ class DirectRequests:
         """Return the part of the response that concerns the group."""
 
         def ask() -> Any:
-            brokers, context = self._brokers(), f"{api} failed for share group {group_id!r}"
-            address = brokers[self._connection.runtime.random.randrange(len(brokers))]
-            found = _checked(self._call(address, "FindCoordinator", 3, {"key": group_id}), context)
+            context = f"{api} failed for share group {group_id!r}"
+            found = _checked(self._call(self._any_broker(), "FindCoordinator", 3, {"key": group_id}), context)
             response = self._call((found["host"], found["port"]), api, version, fields)
-            group = _checked(response["groups"][0], context)
-            for topic in group.get("topics", ()):
+            group = _checked(response.get("groups", [response])[0], context)
+            for topic in group.get("topics") or group.get("responses", ()):
                 for partition in topic["partitions"]:
                     _checked(partition, context)
             return group
 
         return self._retried(ask)
+
+    def read_share_state(self, group_id: str, topic_id: bytes, partition: int) -> Any:
+        """Return the stored state of a share partition. This needs the permission ClusterAction."""
+        context = f"the state of share group {group_id!r} could not be read"
+        key = f"{group_id}:{b64encode(topic_id, b'-_').decode().rstrip('=')}:{partition}"
+        # With the epoch -1, the coordinator does not take the sender for a new leader.
+        topics = [{"topic_id": topic_id, "partitions": [{"partition": partition, "leader_epoch": -1}]}]
+
+        def ask() -> Any:
+            lookup = {"key_type": SHARE_KEY_TYPE, "coordinator_keys": [key]}
+            [found] = self._call(self._any_broker(), "FindCoordinator", 6, lookup)["coordinators"]
+            address = _checked(found, context)["host"], found["port"]
+            response = self._call(address, "ReadShareGroupState", 0, {"group_id": group_id, "topics": topics})
+            return _checked(response["results"][0]["partitions"][0], context)
+
+        return self._retried(ask)
+
+    def _any_broker(self) -> tuple[str, int]:
+        return self._connection.runtime.random.choice(self._brokers())
 
     def _brokers(self) -> list[tuple[str, int]]:
         if not (nodes := self._connection.describe_cluster().nodes):

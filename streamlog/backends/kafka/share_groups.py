@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from streamlog.client.cluster.cluster import Cluster
+    from streamlog.client.queues.backend import QueueProgress
     from streamlog.record import TopicPartition
 
 LIMIT: Final = ShareGroupConfig.DOTTED["delivery_count_limit"]
@@ -131,6 +132,27 @@ class KafkaShareGroups:
     def offsets(self, group_id: str) -> dict[TopicPartition, int]:
         backlogs = self._progress(group_id).backlogs(self.topics(group_id))
         return {tp: backlog.start for tp, backlog in backlogs.items()}
+
+    def options(self, group_id: str) -> dict[str, str]:
+        own = self._own_options(group_id)
+        if LIMIT in own:
+            own[LIMIT] = str(self.config(group_id).delivery_count_limit)
+        return own
+
+    def progress(self, group_id: str) -> dict[TopicPartition, QueueProgress]:
+        reader = self._progress(group_id)
+        return {
+            tp: reader.progress(tp, backlog) for tp, backlog in reader.backlogs(self.topics(group_id)).items()
+        }
+
+    def replace_progress(self, group_id: str, progress: Mapping[TopicPartition, QueueProgress]) -> None:
+        starts: dict[str, list[dict[str, int]]] = {}
+        for (topic, number), own in progress.items():
+            starts.setdefault(topic, []).append({"partition_index": number, "start_offset": own.start})
+        topics = [{"topic_name": topic, "partitions": partitions} for topic, partitions in starts.items()]
+        DirectRequests(self._connection).ask_coordinator(
+            group_id, "AlterShareGroupOffsets", 0, group_id=group_id, topics=topics
+        )
 
     def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
         progress, retries = self._progress(group_id), retries_of(self._cluster, group_id).status()

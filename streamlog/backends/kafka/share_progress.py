@@ -14,8 +14,15 @@ import msgspec
 
 from streamlog.backends.kafka.direct_requests import DirectRequests
 from streamlog.backends.kafka.share_copies import retries_of
+from streamlog.client.queues.backend import QueueProgress
 from streamlog.client.scheduling.index import find_topic
-from streamlog.errors import GroupIdNotFoundError, OffsetOutOfRangeError, TopicAuthorizationError
+from streamlog.core.share.share_state import Span
+from streamlog.errors import (
+    GroupIdNotFoundError,
+    OffsetOutOfRangeError,
+    StreamlogError,
+    TopicAuthorizationError,
+)
 from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
@@ -26,6 +33,8 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.core.replica.replica import ReplicaState
 
+FINISHED_STATES: Final = (2, 4)
+"""The delivery states of acknowledged and archived records."""
 QUIET_MS: Final = 2_000
 """The time within which an assigned client receives an available job."""
 
@@ -91,6 +100,23 @@ class ShareProgress:
             else:
                 found[tp] = Backlog(start, end, min(lag, end - start), max(0, end - first - lag))
         return found
+
+    def progress(self, tp: TopicPartition, backlog: Backlog) -> QueueProgress:
+        """Return the finished offsets of a partition. If the brokers deny the request, only count them."""
+        if not (backlog.lag and backlog.finished):
+            return QueueProgress(backlog.start)
+        topic_id = bytes.fromhex(self._connection.topic(tp.topic).topic_id)
+        try:
+            state = DirectRequests(self._connection).read_share_state(self._group_id, topic_id, tp.partition)
+        except StreamlogError:
+            return QueueProgress(backlog.start, unlocated=backlog.finished)
+        end, unfinished = max(backlog.start, state["start_offset"]), []
+        for batch in sorted(state["state_batches"], key=lambda batch: batch["first_offset"]):
+            if batch["delivery_state"] in FINISHED_STATES:
+                if end < batch["first_offset"]:
+                    unfinished.append(Span(0, end, batch["first_offset"], 0))
+                end = max(end, batch["last_offset"] + 1)
+        return QueueProgress(end, tuple(unfinished))
 
     def oldest_age(self, backlogs: dict[TopicPartition, Backlog]) -> float | None:
         """Return the age that the oldest job has if jobs finish in order. The one at `start` may be finished."""

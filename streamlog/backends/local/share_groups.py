@@ -6,9 +6,12 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
+from msgspec.structs import replace
+
 from streamlog.backends.local.share_logs import read_block
 from streamlog.backends.local.share_membership import LocalShareMembership
 from streamlog.broker.partitions.reading import settled_view_of
+from streamlog.client.queues.backend import QueueProgress
 from streamlog.client.queues.job import QueueStatus
 from streamlog.client.retrying import retried
 from streamlog.cluster.cluster import BrokerCluster
@@ -57,13 +60,13 @@ class LocalShareGroups:
         names: list[str] = cast("Guest", backend).call("share_groups", returns=list[str])
         return names
 
-    def describe(self, group_id: str) -> events.ShareGroupView:
+    def describe(self, group_id: str, *, with_spans: bool = False) -> events.ShareGroupView:
         backend = self._backend
         if SHARE_STATE_TOPIC not in backend.topics:
             return _UNUSED
         if backend.directory.read_only:
             return stored_share_groups(cast("ClusterReader", backend)).get(group_id, _UNUSED)
-        view: events.ShareGroupView = call(self._brokers, group_id, events.DescribeShareGroup())
+        view: events.ShareGroupView = call(self._brokers, group_id, events.DescribeShareGroup(with_spans))
         return view
 
     @retried
@@ -92,6 +95,21 @@ class LocalShareGroups:
             tp: progress.start_offset
             for tp, progress in self._progress(self.describe(group_id), None).items()
         }
+
+    def options(self, group_id: str) -> dict[str, str]:
+        return dict(self.describe(group_id).settings.options)
+
+    def progress(self, group_id: str) -> dict[TopicPartition, QueueProgress]:
+        views = self._progress(self.describe(group_id, with_spans=True), None)
+        return {tp: QueueProgress(view.next_offset, view.spans) for tp, view in views.items()}
+
+    def replace_progress(self, group_id: str, progress: Mapping[TopicPartition, QueueProgress]) -> None:
+        partitions = []
+        for tp, own in progress.items():
+            partition = self._backend.partition(*tp)
+            log = log_range(partition, settled_view_of(partition), "read_uncommitted")
+            partitions.append((replace(log, end=own.end), own.unfinished))
+        call(self._brokers, group_id, events.ReplaceProgress(partitions))
 
     def _progress(
         self, view: events.ShareGroupView, topics: tuple[str, ...] | None

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
     from streamlog.core.share.share_events import Loss
+    from streamlog.core.share.share_state import Span
     from streamlog.errors import StreamlogError
     from streamlog.record import TopicPartition
 
@@ -33,6 +34,20 @@ class Delivery(msgspec.Struct):
     losses: list[Loss] = []
     error: StreamlogError | None = None
     """Why other jobs could not be read."""
+
+
+class QueueProgress(msgspec.Struct, frozen=True):
+    """A group's progress in one partition: the offsets before `end` are finished, except for `unfinished`."""
+
+    end: int = 0
+    unfinished: tuple[Span, ...] = ()
+    unlocated: int = 0
+    """The number of further finished offsets, for which the cluster reveals no position."""
+
+    @property
+    def start(self) -> int:
+        """The first unfinished offset."""
+        return min((span.first for span in self.unfinished), default=self.end)
 
 
 class ShareMembership(Protocol):
@@ -90,6 +105,15 @@ class ShareGroups(Protocol):
 
     def offsets(self, group_id: str) -> dict[TopicPartition, int]:
         """Return the first unfinished offset of each partition."""
+
+    def options(self, group_id: str) -> dict[str, str]:
+        """Return the options that are set on a group, in the form that `declare` takes."""
+
+    def progress(self, group_id: str) -> dict[TopicPartition, QueueProgress]:
+        """Return the finished offsets of each partition."""
+
+    def replace_progress(self, group_id: str, progress: Mapping[TopicPartition, QueueProgress]) -> None:
+        """Set the progress of a group that has no members. Kafka stores only each `start`."""
 
     def status(self, group_id: str, topics: tuple[str, ...] | None) -> QueueStatus:
         """Count the jobs in some or all of a group's topics. Scheduled jobs are not in them yet."""

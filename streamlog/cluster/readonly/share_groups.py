@@ -31,6 +31,8 @@ def stored_share_groups(cluster: ClusterReader) -> dict[str, ShareGroupView]:
     views = {}
     for group_id, machine in sorted(machines.items()):
         machine.finish_loading(0, "", is_alive)
-        [(_, view)] = machine.handle(DescribeShareGroup(), 0, cluster.runtime.clock.wall_ms()).replies
+        [(_, view)] = machine.handle(
+            DescribeShareGroup(with_spans=True), 0, cluster.runtime.clock.wall_ms()
+        ).replies
         views[group_id] = cast(ShareGroupView, view)
     return views

@@ -10,7 +10,7 @@ from typing import Annotated, Final
 
 import msgspec
 
-from streamlog.core.share.share_state import ShareMember, ShareSettings
+from streamlog.core.share.share_state import ShareMember, ShareSettings, Span
 from streamlog.record import TopicPartition
 
 GAP: Final = 0
@@ -132,6 +132,12 @@ class SkipJobs(msgspec.Struct, frozen=True):
     ranges: list[LogRange]
 
 
+class ReplaceProgress(msgspec.Struct, frozen=True):
+    """In a group without members, finish exactly the records before the end of each range, except its spans."""
+
+    partitions: list[tuple[LogRange, tuple[Span, ...]]]
+
+
 class DropTopic(msgspec.Struct, frozen=True):
     """Discard the progress in a deleted topic, but not in its successor with the id `kept_id`."""
 
@@ -159,6 +165,8 @@ class DeleteShareGroup(msgspec.Struct, frozen=True):
 class DescribeShareGroup(msgspec.Struct, frozen=True):
     """Request a `ShareGroupView`."""
 
+    with_spans: bool = False
+
 
 class SharePartitionView(msgspec.Struct, frozen=True):
     """A summary of a group's progress in one partition."""
@@ -174,6 +182,8 @@ class SharePartitionView(msgspec.Struct, frozen=True):
     dead: int
     next_due_ms: int | None = None
     """The wall-clock time at which the first released record is due."""
+    spans: tuple[Span, ...] = ()
+    """The unfinished records below `next_offset`, if they were requested."""
 
 
 class ShareGroupView(msgspec.Struct, frozen=True):

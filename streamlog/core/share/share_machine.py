@@ -248,19 +248,36 @@ def _skip_jobs(draft: ShareDraft, event: events.SkipJobs) -> None:
             draft.skip(log)
 
 
+def _replace_progress(draft: ShareDraft, event: events.ReplaceProgress) -> None:
+    _require_no_members(draft)
+    for log, spans in event.partitions:
+        if log.partition in draft.partitions:
+            draft.drop_partition(log.partition)
+        epoch = log.epochs[-1][0] if log.epochs else 0
+        draft.set_partition(
+            log.partition, SharePartition(log.topic_id, epoch, log.start, max(log.start, log.end))
+        )
+        draft.place(log.partition, spans)
+    _start_topics(draft, events.StartTopics(tuple(log.partition.topic for log, _ in event.partitions), []))
+
+
 def _drop_topic(draft: ShareDraft, event: events.DropTopic) -> None:
     for tp, partition in list(draft.partitions.items()):
         if tp.topic == event.topic and partition.topic_id != event.kept_id:
             draft.drop_partition(tp)
 
 
-def _delete(draft: ShareDraft, event: events.DeleteShareGroup) -> None:
+def _require_no_members(draft: ShareDraft) -> None:
     if draft.members:
         raise NonEmptyGroupError(
             f"share group {draft.group_id!r} has {plural(len(draft.members), 'live member')}; close them first",
             group_id=draft.group_id,
             members=len(draft.members),
         )
+
+
+def _delete(draft: ShareDraft, event: events.DeleteShareGroup) -> None:
+    _require_no_members(draft)
     if not draft.partitions and draft.settings == ShareSettings():
         raise GroupIdNotFoundError(f"share group {draft.group_id!r} does not exist", group_id=draft.group_id)
     for tp in list(draft.partitions):
@@ -286,6 +303,7 @@ def _describe(draft: ShareDraft, event: events.DescribeShareGroup) -> events.Sha
             delayed,
             partition.dead,
             partition.waiting[0].due_ms if partition.waiting else None,
+            sum(partition.unfinished, ()) if event.with_spans else (),
         )
     return events.ShareGroupView(draft.settings, draft.epoch, draft.members, partitions)
 
@@ -296,6 +314,7 @@ _RULES: Final[dict[type, Callable[[ShareDraft, Any], object]]] = {
     events.ConfigureShareGroup: _configure,
     events.StartTopics: _start_topics,
     events.SkipJobs: _skip_jobs,
+    events.ReplaceProgress: _replace_progress,
     events.DropTopic: _drop_topic,
     events.EndProcess: lambda draft, event: draft.end_process(event.incarnation),
     events.DeleteShareGroup: _delete,

@@ -605,4 +605,5 @@ RULES: Final[dict[int, Rule]] = {
     74: single_resource(Operation.DESCRIBE_CONFIGS, CLUSTER),
     75: topic_partitions,
     90: ListRule(DESCRIBE, GROUP, "groups.group_id", "groups.group_id"),
+    91: single_resource(READ, GROUP, "group_id"),
 }

@@ -128,6 +128,7 @@ SERVED: Final[dict[int, Served]] = {
     78: Served(1, 2, "share_fetching", "handle"),
     79: Served(1, 2, "share_fetching", "handle"),
     90: Served(0, 1, "share_groups", "describe_offsets", is_slow=True),
+    91: Served(0, 0, "share_groups", "alter_offsets", is_slow=True),
 }
 
 

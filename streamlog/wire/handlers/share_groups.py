@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any
 
+from msgspec.structs import replace
+
 from streamlog.broker.partitions.reading import settled_view_of
 from streamlog.broker.requests.api import ShareRequest
 from streamlog.broker.requests.coordinator_api import (
@@ -22,6 +24,7 @@ from streamlog.cluster.cluster import REQUEST_WAIT_MS
 from streamlog.cluster.coordinator_client import ensure_topic, find_coordinator
 from streamlog.cluster.remote_clients.access_control import Operation, ResourceType
 from streamlog.cluster.remote_clients.share_reading import machine_of
+from streamlog.cluster.share_groups import log_range
 from streamlog.errors import (
     ClosedError,
     CoordinatorNotAvailableError,
@@ -234,3 +237,32 @@ def _progress(cluster: BrokerCluster, view: share_events.ShareGroupView, tp: Top
     lag = log.high_watermark - progress.next_offset + progress.released + progress.running + progress.delayed
     lag = max(0, min(lag, log.high_watermark - start))
     return {"start_offset": start, "leader_epoch": log.leader_epoch, "lag": lag}
+
+
+def alter_offsets(exchange: Exchange) -> Message:
+    """Handle AlterShareGroupOffsets v0. As in Kafka, it creates a missing group."""
+    group_id, responses, ranges = exchange.message["group_id"], [], []
+    if not group_id:
+        return error_fields(InvalidGroupIdError("the group id must not be empty"))
+    for topic in exchange.message["topics"]:
+        name, parts = topic["topic_name"], []
+        is_allowed = is_authorized(exchange, Operation.READ, ResourceType.TOPIC, name)
+        for part in topic["partitions"]:
+            parts.append({"partition_index": part["partition_index"]})
+            try:
+                if not is_allowed:
+                    raise TopicAuthorizationError(f"not authorized to read topic {name!r}")
+                partition = exchange.cluster.partition(name, part["partition_index"])
+                log = log_range(partition, settled_view_of(partition), "read_uncommitted")
+                ranges.append(replace(log, end=min(log.end, part["start_offset"])))
+            except StreamlogError as error:
+                parts[-1] |= error_fields(error)
+        topic_id = exchange.listener.topic_ids.of(name) if is_allowed else NO_ID
+        responses.append({"topic_name": name, "topic_id": topic_id, "partitions": parts})
+    try:
+        call_share_group(
+            exchange.cluster, group_id, share_events.ReplaceProgress([(log, ()) for log in ranges])
+        )
+    except StreamlogError as error:
+        return error_fields(error)
+    return {"responses": responses}

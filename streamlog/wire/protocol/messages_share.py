@@ -132,6 +132,49 @@ ShareGroupDescribe response
           partitions []int32
     authorized_operations int32 =-2147483648
 
+ReadShareGroupState request
+  group_id string
+  topics []
+    topic_id uuid
+    partitions []
+      partition int32
+      leader_epoch int32
+
+ReadShareGroupState response
+  results []
+    topic_id uuid
+    partitions []
+      partition int32
+      error_code int16
+      error_message string? =null
+      state_epoch int32
+      start_offset int64
+      state_batches []
+        first_offset int64
+        last_offset int64
+        delivery_state int8
+        delivery_count int16
+
+AlterShareGroupOffsets request
+  group_id string
+  topics []
+    topic_name string
+    partitions []
+      partition_index int32
+      start_offset int64
+
+AlterShareGroupOffsets response
+  throttle_time_ms int32
+  error_code int16
+  error_message string? =null
+  responses []
+    topic_name string
+    topic_id uuid
+    partitions []
+      partition_index int32
+      error_code int16
+      error_message string? =null
+
 DescribeShareGroupOffsets request
   groups []
     group_id string

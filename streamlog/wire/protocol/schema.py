@@ -15,7 +15,7 @@ Each line of a table defines one field:
 3. A field's versions are a subset of its parent's, and tagged fields exist only in flexible versions.
 
 Sources: Kafka's protocol guide and the KIPs that changed the protocol, up to 4.x.
-Not implemented: changing a share group's offsets, delegation tokens, and APIs that only brokers and
+Not implemented: deleting a share group's offsets, delegation tokens, and most APIs that only brokers and
 controllers use.
 """
 
@@ -91,7 +91,9 @@ API_TABLE = """
 77 ShareGroupDescribe           1     0+     share
 78 ShareFetch                   1-2   0+     share
 79 ShareAcknowledge             1-2   0+     share
+84 ReadShareGroupState          0     0+     share
 90 DescribeShareGroupOffsets    0-1   0+     share
+91 AlterShareGroupOffsets       0     0+     share
 """
 
 # The names of the remaining APIs, for error messages about unsupported requests.
@@ -121,13 +123,11 @@ OTHER_APIS = """
 81 RemoveRaftVoter
 82 UpdateRaftVoter
 83 InitializeShareGroupState
-84 ReadShareGroupState
 85 WriteShareGroupState
 86 DeleteShareGroupState
 87 ReadShareGroupStateSummary
 88 StreamsGroupHeartbeat
 89 StreamsGroupDescribe
-91 AlterShareGroupOffsets
 92 DeleteShareGroupOffsets
 """
 

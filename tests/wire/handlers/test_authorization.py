@@ -119,6 +119,7 @@ REFUSED: dict[str, tuple[dict[str, Any], int]] = {
     "ShareFetch": ({"group_id": "g"}, 30),
     "ShareAcknowledge": ({"group_id": None}, 30),
     "ShareGroupDescribe": ({"group_ids": ["g"]}, 30),
+    "AlterShareGroupOffsets": ({"group_id": "g", "topics": []}, 30),
     "DescribeShareGroupOffsets": ({"groups": [{"group_id": "g", "topics": None}]}, 30),
     "ShareGroupHeartbeat": ({"group_id": "g"}, 30),
     "AlterReplicaLogDirs": (

@@ -18,6 +18,7 @@ from tests.wire.messages import ALL, random_message
 MISSING_IN_REFERENCE = {
     *("ConsumerGroupHeartbeat", "ConsumerGroupDescribe", "ShareGroupHeartbeat"),
     *("ShareFetch", "ShareAcknowledge", "ShareGroupDescribe", "DescribeShareGroupOffsets"),
+    *("AlterShareGroupOffsets", "ReadShareGroupState"),
     *("GetTelemetrySubscriptions", "PushTelemetry", "UnregisterBroker"),
 }
 SHARED = [one for one in ALL if APIS[one[0]].name not in MISSING_IN_REFERENCE]
