@@ -94,7 +94,8 @@ class DirectRequests:
         return self._retried(ask)
 
     def _any_broker(self) -> tuple[str, int]:
-        return self._connection.runtime.random.choice(self._brokers())
+        brokers = self._brokers()
+        return brokers[self._connection.runtime.random.randrange(len(brokers))]
 
     def _brokers(self) -> list[tuple[str, int]]:
         if not (nodes := self._connection.describe_cluster().nodes):

@@ -12,16 +12,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from streamlog.client.groups.resent_copies import copy_headers, record_for
-from streamlog.client.queues.job import Job
+from streamlog.client.queues.job import ATTEMPTS, Job
 from streamlog.client.scheduling.schedule import Schedule, schedule_of
-from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX
+from streamlog.client.scheduling.stored import REQUEST_BYTES_MAX, RETRIES_SUFFIX
 from streamlog.errors import StreamlogError
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Headers, Record
 
-ATTEMPTS: Final = "__streamlog.attempts"
 BATCH_BYTES_MAX: Final = 4_096
 """Kafka delivers whole batches, so the jobs of a large one would be copied again and again."""
 _SUSPECT: Final = b"?"
@@ -30,7 +29,7 @@ _WRITING: Final = {"max_request_size": REQUEST_BYTES_MAX // 2}
 
 def retries_of(cluster: Cluster, group_id: str) -> Schedule:
     """Return the schedule of a group's delayed copies."""
-    return schedule_of(cluster, f"{group_id} (retries)")
+    return schedule_of(cluster, group_id + RETRIES_SUFFIX)
 
 
 def job_of(group_id: str, record: Record, deliveries: int) -> Job | None:

@@ -7,6 +7,8 @@ from collections.abc import Iterable
 from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Any, Final
 
+from msgspec.structs import replace
+
 from streamlog.backends.connecting import check_location, directory_of
 from streamlog.backends.local.opening import open_for_command
 from streamlog.backends.remote import KAFKA
@@ -28,8 +30,8 @@ if TYPE_CHECKING:
 DESCRIPTION: Final = """\
 SOURCE and TARGET are each a directory or kafka://host:port. Records keep their keys, values,
 headers, timestamps and partitions. Topics are created with the same partition count and options,
-and later changes to those are mirrored too. Committed offsets are copied, so consumer groups resume
-on the target where they left off.
+and later changes to those are mirrored too. Consumer groups, queues, connectors, applications and
+queries resume on the target where they left off. A summary lists what stays behind.
 
 Examples:
   streamlog mirror ./streamlog-data kafka://localhost:9092 --dry-run    show what would be copied
@@ -61,9 +63,9 @@ def add_parser(commands: Commands) -> None:
         "--groups",
         nargs="+",
         metavar="NAME",
-        help="copy committed offsets only for these groups; `*` is a wildcard",
+        help="copy only these consumer groups and queues; `*` is a wildcard",
     )
-    parser.add_argument("--no-groups", action="store_true", help="do not copy committed offsets")
+    parser.add_argument("--no-groups", action="store_true", help="do not copy consumer groups and queues")
     parser.add_argument("--follow", "-f", action="store_true", help="keep copying new data until Ctrl-C")
     parser.add_argument("--dry-run", action="store_true", help="show what would be copied without copying it")
     for side in ("source", "target"):
@@ -94,6 +96,9 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
             report = mirror.report()
         else:
             report = _copy(mirror, source, target, arguments, interrupts, terminal)
+        if interrupts.requested is not None and not arguments.dry_run:
+            unfinished = "whatever was not copied yet; mirror again before programs run on the target"
+            report = replace(report, left_behind=(*report.left_behind, unfinished))
         _print_report(report, arguments, terminal)
         mirror.blocked.check()
         return interrupts.exit_code
@@ -184,16 +189,14 @@ def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal:
                 ],
                 "deleted": _listed(report.deleted.items()),
                 "groups": {name: _listed(offsets.items()) for name, offsets in report.groups.items()},
+                "moved": report.moved,
+                "left_behind": report.left_behind,
             }
         )
         return
     if terminal.quiet:
         return
     for topic in report.topics:
-        if topic.left_out:
-            terminal.note(
-                f"streamlog: {topic.name} is copied without {', '.join(topic.left_out)} (not applicable to the target)"
-            )
         if topic.lacking:
             terminal.note(
                 f"streamlog: {topic.name} grows by {plural(topic.lacking, 'partition')} in the target"
@@ -201,12 +204,19 @@ def _print_report(report: MirrorReport, arguments: argparse.Namespace, terminal:
     if arguments.dry_run:
         rows = [(topic.name, topic.partitions, topic.is_new, topic.offsets) for topic in report.topics]
         terminal.table(("topic", "partitions", "new", "offsets to copy"), rows)
-        return
-    moved = f" and the offsets of {plural(len(report.groups), 'group')}" if report.groups else ""
-    terminal.line(
-        f"copied {plural(report.records, 'record')} from {plural(len(report.topics), 'topic')}{moved} to "
-        f"{arguments.target}"
-    )
+        offsets = plural(sum(topic.offsets for topic in report.topics), "record")
+        terminal.note(f"would copy up to {offsets} from {plural(len(report.topics), 'topic')}")
+    else:
+        moved = f" and the offsets of {plural(len(report.groups), 'group')}" if report.groups else ""
+        terminal.line(
+            f"copied {plural(report.records, 'record')} from {plural(len(report.topics), 'topic')}{moved} to "
+            f"{arguments.target}"
+        )
+    for heading, items in (("moves with the topics:", report.moved), ("stays behind:", report.left_behind)):
+        if items:
+            terminal.note(heading)
+        for item in items:
+            terminal.note(f"  {item}")
 
 
 def _listed(offsets: Iterable[tuple[TopicPartition, int]]) -> list[dict[str, object]]:

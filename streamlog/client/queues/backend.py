@@ -6,13 +6,14 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import msgspec
 
+from streamlog.core.share.share_state import Span as Span
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from streamlog.client.queues.job import Job, QueueStatus
     from streamlog.config.share_config import ShareConsumerConfig, ShareGroupConfig
     from streamlog.core.share.share_events import Loss
-    from streamlog.core.share.share_state import Span
     from streamlog.errors import StreamlogError
     from streamlog.record import TopicPartition
 

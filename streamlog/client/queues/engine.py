@@ -18,6 +18,7 @@ from streamlog import pitfalls
 from streamlog.client.cluster.internals import backend_of, runtime_of
 from streamlog.client.cluster.letters import DeadLetters
 from streamlog.client.groups.resent_copies import record_for
+from streamlog.client.queues.job import ATTEMPTS
 from streamlog.client.record_serdes import bound_deserializer, record_deserializer
 from streamlog.core.share.share_events import ACCEPT, RETURN, Loss
 from streamlog.errors import ClosedError, DeserializationError, InvalidRecordStateError, JobFailedError
@@ -86,6 +87,8 @@ class ShareEngine:
                 return None
             own = cast("Job | None", record_for(self.group_id, job)) if job.headers else job
             if own is not None:
+                if own is not job and own.headers and own.headers[-1][0] == ATTEMPTS:  # mirrored from Kafka
+                    return replace(own, headers=own.headers[:-1])
                 return own
             self.finish(job, ACCEPT)  # a dead letter that was resent for another group
 

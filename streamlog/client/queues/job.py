@@ -9,6 +9,9 @@ import msgspec
 
 from streamlog.record import Headers, K_co, Record, V_co
 
+ATTEMPTS = "__streamlog.attempts"
+"""The header with the earlier attempts of a job that was copied on Kafka."""
+
 
 class Job(Record[K_co, V_co], frozen=True):
     """A `Record` that a share group has delivered.

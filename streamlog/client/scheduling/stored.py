@@ -30,13 +30,17 @@ import msgspec
 from streamlog.client.groups.error_policy import reject_argument
 from streamlog.client.producing.outgoing import headers_bytes
 from streamlog.client.scheduling.recurrence import Recurrence
+from streamlog.core.cluster.cluster_image import SCHEDULE_PREFIX as SCHEDULE_PREFIX
 from streamlog.core.kafka_types import is_storable
+from streamlog.core.share.schedule_topic import schedule_name as schedule_name
 from streamlog.errors import InvalidRecordError, RecordTooLargeError
 
 if TYPE_CHECKING:
     from streamlog.config import TopicConfig
     from streamlog.runtime import Runtime
 
+RETRIES_SUFFIX: Final = " (retries)"
+"""On Kafka, delayed retries are scheduled under the group's id with this suffix."""
 JOB_PREFIX: Final = b"\xffj"
 PROGRESS_PREFIX: Final = b"\xffp"
 TIMED_KEY_BYTES: Final = 24

@@ -1,11 +1,8 @@
 """Translate committed offsets from source to target, so that a group can resume without skipping records.
 
-    committed 7 --previous point (5, 4)--> 2 records in [5, 7) --skip 2 target records from 4--> 6
-
-If the records cannot be counted because the target has compacted or deleted them, the result is too low by
-the number of transaction markers in between, and the group rereads a few records. A group that is ahead of
-the mirror is positioned at the end of the copy. Target offsets only move forward. They are left alone while
-the group has members in the target, because consumers that have migrated take precedence.
+A group that is ahead of the mirror is positioned at the end of the copy. Target offsets only move forward. They
+are left alone while the group has members in the target, because consumers that have migrated take precedence.
+The metadata of applications and sinks is translated too. That of other groups is not copied.
 
 Based on MirrorMaker 2's checkpoints and offset sync (KIP-382, KIP-545), which can repeat up to a whole sync
 interval.
@@ -13,108 +10,110 @@ interval.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
+from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
+from streamlog.connectors.mirror.mirror_state import stream_formats
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
-from streamlog.errors import NonEmptyGroupError
-from streamlog.record import TopicPartition
+from streamlog.connectors.running.sink_positions import moved_metadata
+from streamlog.errors import CommitFailedError, NonEmptyGroupError
+from streamlog.record import OffsetAndMetadata, TopicPartition
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping
 
-    from streamlog.client.cluster.cluster import Cluster
-    from streamlog.client.consuming.consumer import Consumer
-    from streamlog.connectors.mirror.mirror_positions import Place, Positions
+    from streamlog.connectors.mirror.mirror_copies import Copies
+    from streamlog.connectors.mirror.mirror_positions import Place
 
-CONSUMER_OPTIONS: Final[dict[str, Any]] = {
-    "isolation_level": "read_committed",
-    "auto_offset_reset": "earliest",
-    "stop_at_end": True,
-}
+COPIED: Final = "copied"
+"""Follows the terminator of an application's metadata, until the application commits on the target."""
 
 
 class GroupOffsets:
     """Copy the committed offsets of consumer groups from the source to the target."""
 
-    def __init__(self, source: Cluster, target: Cluster, positions: Positions, selection: Wanted) -> None:
-        self._source = source
-        self._target = target
-        self._positions = positions
+    def __init__(self, copies: Copies, selection: Wanted) -> None:
+        self._source, self._target, self._copies = copies.source, copies.target, copies
         self._selection = selection
-        self._synchronized: dict[str, dict[Place, int]] = {}
+        self._synchronized: dict[str, dict[Place, OffsetAndMetadata]] = {}
         """Each group's source offsets at the time it was last synchronized completely."""
 
-    def check(self) -> None:
-        """Raise `ConfigError` if a requested group does not exist in the source."""
-        select_names("groups", self._selection, self._source.groups)
+    def names(self) -> list[str]:
+        """Return the selected groups of the source."""
+        return select_names("groups", self._selection, self._source.groups, required=False)
 
     def copy(self, places: Mapping[TopicPartition, Place]) -> dict[str, dict[TopicPartition, int]]:
         """Commit changed source offsets in the target. Return the offsets that moved, by group."""
         moved: dict[str, dict[TopicPartition, int]] = {}
-        for name in select_names("groups", self._selection, self._source.groups, required=False):
-            offsets = self._source.consumer_group(name).offsets()
-            committed = {places[tp]: offset for tp, offset in offsets.items() if tp in places}
+        for name in self.names():
+            committed = self._committed(name, places)
             if not committed or committed == self._synchronized.get(name):
                 continue
             group = self._target.consumer_group(name)
             if group.members():
                 continue
-            target_offsets = group.offsets()
+            present = committed_with_metadata(group, None)
             ahead = {
-                place.tp: offset
-                for place, source_offset in committed.items()
-                if (offset := self.translate(place, source_offset)) > target_offsets.get(place.tp, -1)
+                place.tp: translated
+                for place, commit in committed.items()
+                if _is_newer(translated := self._translated(name, place, commit), present.get(place.tp))
             }
             try:
                 if ahead:
-                    moved[name] = group.reset_offsets(ahead)
-            except NonEmptyGroupError:
+                    moved[name] = self._commit(name, ahead)
+            except (NonEmptyGroupError, CommitFailedError):
                 continue  # a member has just joined
-            if all(self._is_copied(place, offset) for place, offset in committed.items()):
+            if all(self._copies.has_reached(place, commit.offset) for place, commit in committed.items()):
                 self._synchronized[name] = committed
         return moved
 
-    def _is_copied(self, place: Place, offset: int) -> bool:
-        newest = self._positions.newest(place)
-        return newest is not None and offset <= newest.source
+    def notes(self, places: Mapping[TopicPartition, Place]) -> Iterator[str]:
+        """Describe the groups whose position in the target will not be equivalent to that in the source."""
+        for name in self.names():
+            if not (committed := self._committed(name, places)):
+                continue
+            if self._source.consumer_group(name).members():
+                yield f"group {name!r}: its further progress; stop it and mirror again before it runs on the target"
+            if self._target.consumer_group(name).members():
+                yield f"group {name!r}: its offsets, because it has members on the target"
+            for place, commit in committed.items():
+                if commit.offset < self._copies.complete_from(place.topic_id, place.partition):
+                    yield f"group {name!r}: the offsets of {place.tp} that were deleted before it read them"
 
     def translate(self, place: Place, source_offset: int) -> int:
         """Translate a source offset to a target offset. The result is never past the matching record."""
-        point = self._positions.at_or_before(place, source_offset)
-        if source_offset <= point.source or point == self._positions.newest(place):
-            return point.target
-        with self._source.consumer(**CONSUMER_OPTIONS) as consumer:
-            records = _count(consumer, place.tp, point.source, source_offset)
-        return self._offset_after(place.tp, point.target, records)
+        return self._copies.offset(place.topic_id, place.partition, source_offset)
 
-    def _offset_after(self, tp: TopicPartition, start: int, records: int) -> int:
-        """Return the target offset after `records` records from `start`, or a lower bound for it."""
-        topic = self._target.topic(tp.topic)
-        lower_bound = start + records
-        if records == 0 or "compact" in topic.config["cleanup.policy"]:
-            return lower_bound
-        with self._target.consumer(**CONSUMER_OPTIONS) as consumer:
-            consumer.assign(tp)
-            consumer.seek(tp, start)
-            remaining, offset = records, start
-            for record in consumer:
-                offset = record.offset + 1
-                remaining -= 1
-                if remaining:
-                    continue
-                break
-        log_start = topic[tp.partition].log_start_offset
-        # If records were deleted in the meantime, the loop has advanced too far.
-        return max(log_start, lower_bound) if log_start > start else offset
+    def _committed(self, name: str, places: Mapping[TopicPartition, Place]) -> dict[Place, OffsetAndMetadata]:
+        commits = committed_with_metadata(self._source.consumer_group(name), None)
+        return {places[tp]: commit for tp, commit in commits.items() if tp in places}
+
+    def _translated(self, name: str, place: Place, commit: OffsetAndMetadata) -> OffsetAndMetadata:
+        metadata = commit.metadata and stream_formats().translated_metadata(
+            commit.metadata, place.topic_id, place.partition, self._copies
+        )
+        if metadata:
+            metadata += COPIED
+        elif name.startswith(SINK_PREFIX):
+            metadata = moved_metadata(commit, place.topic_id, partial(self.translate, place))
+        return OffsetAndMetadata(self.translate(place, commit.offset), metadata)
+
+    def _commit(
+        self, name: str, commits: Mapping[TopicPartition, OffsetAndMetadata]
+    ) -> dict[TopicPartition, int]:
+        has_metadata = any(commit.metadata for commit in commits.values())
+        wanted = {tp: commit.offset for tp, commit in commits.items()}
+        offsets = self._target.consumer_group(name).reset_offsets(wanted, dry_run=has_metadata)
+        if has_metadata:
+            with self._target.consumer(group_id=name, enable_auto_commit=False) as consumer:
+                consumer.commit({tp: OffsetAndMetadata(offsets[tp], commits[tp].metadata) for tp in offsets})
+        return offsets
 
 
-def _count(consumer: Consumer, tp: TopicPartition, start: int, end: int) -> int:
-    """Count the records from `start` up to, but not including, `end`."""
-    consumer.assign(tp)
-    consumer.seek(tp, start)
-    records = 0
-    for record in consumer:
-        if record.offset >= end:
-            break
-        records += 1
-    return records
+def _is_newer(commit: OffsetAndMetadata, present: OffsetAndMetadata | None) -> bool:
+    """Return whether a commit is ahead of the target's, or updates the metadata of an earlier mirror."""
+    if present is None or commit.offset != present.offset:
+        return present is None or commit.offset > present.offset
+    is_copied = not present.metadata or present.metadata.startswith(RESET) or f";{COPIED}" in present.metadata
+    return is_copied and not present.metadata.startswith(commit.metadata) and commit.metadata != RESET

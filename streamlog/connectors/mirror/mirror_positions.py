@@ -6,8 +6,8 @@
 Points are stored in the target's compacted topic `__streamlog_mirror_<cluster id of the source>`. For each
 partition, it holds the first point and the last point in each range of `RANGE_OFFSETS` source offsets. The
 mirror resumes from the newest point, provided that the source log has not diverged (see `mirror_marks`). The
-other points are used to translate committed offsets (see `mirror_groups`). The topic also holds the
-configuration of each source topic as of its last synchronization.
+other points are used to translate offsets (see `mirror_copies`). The topic also holds the
+configuration of each source topic as of its last synchronization, and the checksums of `mirror_entries`.
 
 Invariants:
  1. A record and the point after it are committed atomically.
@@ -21,7 +21,8 @@ Points resemble the offset syncs of MirrorMaker 2 (KIP-382), which stores its po
 from __future__ import annotations
 
 from bisect import bisect_right
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -30,7 +31,7 @@ from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.connectors.mirror.mirror_marks import Mark
 from streamlog.errors import StreamlogTimeoutError
-from streamlog.record import TopicPartition
+from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -52,11 +53,19 @@ class Point(msgspec.Struct, frozen=True, array_like=True, order=True):
     Attributes:
         marks: The marks of the last records copied. Empty if there are none, or if the point was written by a
             version that did not store marks.
+        runs: The offsets of the records before the point, from `mirror_copies.encode_runs`.
+        gap_end: The end of the last source offsets that were deleted while the mirror was behind.
     """
 
     source: int
     target: int
     marks: tuple[Mark, ...] = ()
+    runs: bytes = b""
+    gap_end: int = 0
+
+    @property
+    def range_number(self) -> int:
+        return self.source // RANGE_OFFSETS
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True):
@@ -75,6 +84,19 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
         return TopicPartition(self.topic, self.partition)
 
 
+_decode_key: Final = msgspec.json.Decoder(tuple[Place, int | tuple[str, bytes]]).decode
+
+
+def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Iterator[Record]:
+    """Yield a partition's committed records from an offset, or from its beginning if that is later."""
+    with cluster.consumer(
+        isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
+    ) as consumer:
+        consumer.assign(tp)
+        consumer.seek(tp, max(start, consumer.beginning_offsets(tp)[tp]))
+        yield from consumer
+
+
 class Positions:
     """The points of all partitions mirrored from one source to one target."""
 
@@ -85,6 +107,13 @@ class Positions:
         self._newest: dict[Place, Point] = {}
         self.options: dict[Place, dict[str, str]] = {}
         """The last synchronized configuration of each topic, keyed by its first partition."""
+        self.places: dict[tuple[str, int], Place] = {}
+        """The place of each source topic ID and partition, unless the topic has been recreated since."""
+        self._latest: dict[TopicPartition, Place] = {}
+        self.written_ms: dict[Place, int] = {}
+        """The time at which each place's newest loaded point was stored."""
+        self.checksums: dict[str, dict[tuple[Place, bytes], int]] = defaultdict(dict)
+        """The checksums of the entries that were written to each target topic or queue."""
 
     def __repr__(self) -> str:
         return f"<Positions {self.topic!r} {len(self._points)} partitions>"
@@ -101,6 +130,7 @@ class Positions:
                 transaction may be missing.
         """
         self._points, self._newest, self.options = {}, {}, {}
+        self.places, self._latest, self.written_ms, self.checksums = {}, {}, {}, defaultdict(dict)
         if self.topic not in self._target.topics:
             return
         tp = TopicPartition(self.topic, 0)
@@ -114,12 +144,15 @@ class Positions:
                 self._wait_until_stable(consumer, tp)
             consumer.assign(tp)
             for record in consumer:
-                place, range_number = msgspec.json.decode(record.key or b"", type=tuple[Place, int])
+                place, slot = _decode_key(record.key or b"")
                 value = record.value or b""
-                if range_number == OPTIONS:
+                if isinstance(slot, tuple):
+                    self._cache_checksum(slot[0], (place, slot[1]), int(value) if value else None)
+                elif slot == OPTIONS:
                     self.options[place] = msgspec.json.decode(value, type=dict[str, str])
                 else:
-                    self._cache_point(place, range_number, msgspec.json.decode(value, type=Point))
+                    self._cache_point(place, slot, msgspec.json.decode(value, type=Point))
+                    self.written_ms[place] = record.timestamp
 
     def _wait_until_stable(self, consumer: Consumer, tp: TopicPartition) -> None:
         """Wait until the whole positions topic is visible to `read_committed` consumers.
@@ -146,9 +179,13 @@ class Positions:
         """Return the point to resume from, or `None` if the partition has never been mirrored."""
         return self._newest.get(place)
 
+    def points(self, place: Place) -> list[Point]:
+        """Return the points of a partition that has been mirrored, oldest first."""
+        return list(self._points[place].values())
+
     def at_or_before(self, place: Place, source_offset: int) -> Point:
         """Return the last point at or before a source offset, or the first point if there is none."""
-        points = sorted(self._points[place].values())
+        points = self.points(place)
         return points[max(0, bisect_right(points, source_offset, key=lambda point: point.source) - 1)]
 
     def send(self, producer: Producer, points: Mapping[Place, Point]) -> None:
@@ -166,6 +203,33 @@ class Positions:
 
     def _cache_point(self, place: Place, range_number: int, point: Point) -> None:
         self._points.setdefault(place, {})[range_number] = self._newest[place] = point
+        if (earlier := self._latest.get(place.tp, place)) != place:
+            del self.places[earlier.topic_id, earlier.partition]
+        self._latest[place.tp] = self.places[place.topic_id, place.partition] = place
+
+    def store_checksums(
+        self,
+        producer: Producer,
+        scope: str,
+        checksums: Mapping[tuple[Place, bytes], int | None],
+        records: Mapping[str, list[tuple[bytes, bytes | None]]] | None = None,
+    ) -> None:
+        """Store or delete checksums, in one transaction with records for other topics."""
+        items = [
+            (msgspec.json.encode((place, (scope, key))), None if checksum is None else b"%d" % checksum)
+            for (place, key), checksum in checksums.items()
+        ]
+        with producer.transaction():
+            for topic, own in {**(records or {}), self.topic: items}.items():
+                producer.send_many(topic, own)
+        for slot, checksum in checksums.items():
+            self._cache_checksum(scope, slot, checksum)
+
+    def _cache_checksum(self, scope: str, slot: tuple[Place, bytes], checksum: int | None) -> None:
+        if checksum is None:
+            self.checksums[scope].pop(slot, None)
+        else:
+            self.checksums[scope][slot] = checksum
 
     def store_options(self, producer: Producer, options: Mapping[Place, dict[str, str]]) -> None:
         """Store topic configurations in a separate transaction."""
@@ -178,4 +242,4 @@ class Positions:
         self.options.update(options)
 
     def _range_number(self, place: Place, point: Point) -> int:
-        return point.source // RANGE_OFFSETS if place in self._points else FIRST_POINT
+        return point.range_number if place in self._points else FIRST_POINT

@@ -18,7 +18,7 @@ Based on KIP-98 (fencing), KIP-382 (MirrorMaker 2) and KIP-618 (positions in the
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
@@ -30,11 +30,17 @@ from streamlog.client.cluster.internals import backend_of as cluster_backend_of
 from streamlog.client.cluster.internals import images_of, runtime_of
 from streamlog.client.producing.expiry import retention_ms_of
 from streamlog.client.producing.producer import backend_of
+from streamlog.connectors.mirror.mirror_copies import Copies, encode_runs
 from streamlog.connectors.mirror.mirror_groups import GroupOffsets
 from streamlog.connectors.mirror.mirror_keyless import BlockedPartitions, cause_of
 from streamlog.connectors.mirror.mirror_marks import marks_after, require_no_divergence
 from streamlog.connectors.mirror.mirror_positions import PREFIX, Place, Point, Positions
+from streamlog.connectors.mirror.mirror_queues import Queues
+from streamlog.connectors.mirror.mirror_resuming import missed_tombstones, warn_of_used_copies
 from streamlog.connectors.mirror.mirror_retention import synchronized_options
+from streamlog.connectors.mirror.mirror_schemas import Schemas
+from streamlog.connectors.mirror.mirror_state import CATALOGUE, applications, copy_state
+from streamlog.connectors.mirror.mirror_summary import summarize
 from streamlog.connectors.mirror.mirror_topics import (
     MirroredTopic,
     Wanted,
@@ -43,6 +49,7 @@ from streamlog.connectors.mirror.mirror_topics import (
     create_copy,
     describe_topics,
     require_not_recreated,
+    select_names,
     select_topics,
 )
 from streamlog.errors import (
@@ -55,6 +62,7 @@ from streamlog.errors import (
     StreamlogTimeoutError,
     TransactionAbortableError,
 )
+from streamlog.errors.wording import plural
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:
@@ -94,12 +102,16 @@ class MirrorReport(msgspec.Struct, frozen=True):
         records: The number of records copied.
         deleted: For each partition, the number of offsets that the source deleted before they were copied.
         groups: The committed offsets that were moved in the target, by group.
+        moved: Descriptions of the applications, queries, connectors, queues and schemas that move with the topics.
+        left_behind: Descriptions of what is not copied, such as state stores and options that the target lacks.
     """
 
     topics: tuple[MirroredTopic, ...]
     records: int
     deleted: dict[TopicPartition, int]
     groups: dict[str, dict[TopicPartition, int]]
+    moved: tuple[str, ...] = ()
+    left_behind: tuple[str, ...] = ()
 
 
 class Mirror:
@@ -130,7 +142,11 @@ class Mirror:
         self._runtime = runtime_of(target)
         source_id = source.cluster_id
         self._positions = Positions(target, source_id)
-        self._offsets = GroupOffsets(source, target, self._positions, groups)
+        self._copies = Copies(source, target, self._positions)
+        self._offsets = GroupOffsets(self._copies, groups)
+        self._queues = Queues(self._copies, groups)
+        self._schemas = Schemas(self._copies)
+        self._planned_ends: dict[TopicPartition, int] = {}
         self._consumer: Consumer | None = None
         self._producer: Producer | None = None
         self.blocked = BlockedPartitions()
@@ -148,7 +164,11 @@ class Mirror:
                 for topic in describe_topics(source, target, names)
             }
         if groups is not None:
-            self._offsets.check()
+            select_names("groups", groups, [*source.groups, *self._queues.names()])
+        self._schemas.check(self.topics)
+        warn_of_used_copies(self._copies, self.topics.values())
+        if not follow:
+            self._queues.check(self._places)
 
     def __enter__(self) -> Self:
         return self
@@ -172,7 +192,7 @@ class Mirror:
         if circular := sorted(reverse.topics & set(names)):
             raise ConfigError(
                 f"cannot mirror {', '.join(circular)} back to the cluster of origin, because every record would be "
-                "duplicated; choose other topics or another target",
+                "duplicated; choose other topics, or move back into a new directory or cluster",
                 option="topics",
                 value=circular,
                 allowed="topics that did not come from the target",
@@ -183,6 +203,7 @@ class Mirror:
         offsets = 0
         partitions = [place.tp for place in topic.places]
         log_starts, log_ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
+        self._planned_ends |= log_ends
         for place in topic.places:
             newest = self._positions.newest(place)
             start = log_starts[place.tp] if newest is None else max(log_starts[place.tp], newest.source)
@@ -193,6 +214,10 @@ class Mirror:
     @property
     def _places(self) -> dict[TopicPartition, Place]:
         return {place.tp: place for topic in self.topics.values() for place in topic.places}
+
+    @property
+    def _first_places(self) -> dict[str, Place]:
+        return {name: topic.places[0] for name, topic in self.topics.items()}
 
     def check(self) -> None:
         """Raise `LogTruncationError` if the source log has diverged, for example after a restore."""
@@ -217,6 +242,28 @@ class Mirror:
         self.topics |= self._ensure_topics(self.topics.values())
         self._restart_clients()
         self._sync_options()
+        for topic in self.topics.values():
+            for place, tombstones in missed_tombstones(self._copies, topic).items():
+                self._write_tombstones(place, tombstones)
+
+    def _write_tombstones(self, place: Place, tombstones: list[Record]) -> None:
+        producer = self._producer
+        assert producer is not None
+        with producer.transaction():
+            end = producer.send_many(place.topic, tombstones)[-1].result().offset + 1
+            points = {place: self._next_point(place, target=end)}
+            self._positions.send(producer, points)
+        self._positions.cache(points)
+
+    def _next_point(
+        self, place: Place, records: Sequence[Record] = (), targets: Sequence[int] = (), **changes: int
+    ) -> Point:
+        """Return the newest point with some changes, after `records` were copied to the offsets `targets`."""
+        newest = self._positions.newest(place)
+        assert newest is not None
+        point = msgspec.structs.replace(newest, marks=marks_after(newest, records), **changes)
+        runs = encode_runs(newest, [record.offset for record in records], targets, point)
+        return msgspec.structs.replace(point, runs=runs)
 
     def _ensure_topics(self, topics: Iterable[MirroredTopic]) -> dict[str, MirroredTopic]:
         """Create or expand topics in the target. Return the topics that were created."""
@@ -279,12 +326,15 @@ class Mirror:
         self._add_first_points(producer, places, log_starts)
         self.check()
         consumer.assign(places)
+        gaps = {}
         for tp, place in places.items():
             newest = self._positions.newest(place)
             assert newest is not None
             if newest.source < log_starts[tp]:
                 self._gaps[tp, newest.source] = log_starts[tp] - newest.source
+                gaps[place] = self._next_point(place, gap_end=log_starts[tp])
             consumer.seek(tp, max(newest.source, log_starts[tp]))
+        self._store_points(producer, gaps)
 
     def _add_first_points(
         self,
@@ -294,15 +344,17 @@ class Mirror:
     ) -> None:
         """Store the initial source and target offsets of partitions that have never been mirrored."""
         new = {tp: place for tp, place in places.items() if self._positions.newest(place) is None}
-        if not new:
-            return
         points = {
             place: Point(log_starts[tp], self._target.topic(tp.topic)[tp.partition].log_end_offset)
             for tp, place in new.items()
         }
-        with producer.transaction():
-            self._positions.send(producer, points)
-        self._positions.cache(points)
+        self._store_points(producer, points)
+
+    def _store_points(self, producer: Producer, points: Mapping[Place, Point]) -> None:
+        if points:
+            with producer.transaction():
+                self._positions.send(producer, points)
+            self._positions.cache(points)
 
     # -- copying ---------------------------------------------------------------------------------------------
 
@@ -368,6 +420,8 @@ class Mirror:
             by_partition[TopicPartition(record.topic, record.partition)].append(record)
         # Topics are fetched by name, so these records could come from the middle of a recreated topic.
         require_not_recreated(self._source, [self.topics[name] for name in {tp.topic for tp in by_partition}])
+        if self._schemas.has_new_ids(records):
+            self._schemas.copy(producer, self._first_places)
         try:
             self._write(consumer, producer, by_partition)
         except StreamlogError as error:
@@ -382,16 +436,19 @@ class Mirror:
     ) -> None:
         places = self._places
         with producer.transaction():
-            sent = {tp: producer.send_many(tp.topic, batch) for tp, batch in by_partition.items()}
-            producer.flush()
-            points = {
-                places[tp]: Point(
-                    self.blocked.position(tp, consumer.position(tp)),
-                    futures[-1].result().offset + 1,
-                    marks_after(self._positions.newest(places[tp]), by_partition[tp]),
-                )
-                for tp, futures in sent.items()
+            sent = {
+                tp: producer.send_many(tp.topic, _for_target(batch)) for tp, batch in by_partition.items()
             }
+            producer.flush()
+            points = {}
+            for tp, futures in sent.items():
+                targets: Sequence[int] = range(futures[0].result().offset, futures[-1].result().offset + 1)
+                if len(targets) != len(futures):  # another producer has written in between
+                    targets = [future.result().offset for future in futures]
+                source = self.blocked.position(tp, consumer.position(tp))
+                points[places[tp]] = self._next_point(
+                    places[tp], by_partition[tp], targets, source=source, target=targets[-1] + 1
+                )
             self._positions.send(producer, points)
         self._positions.cache(points)
 
@@ -410,8 +467,16 @@ class Mirror:
         return records
 
     def copy_offsets(self) -> dict[str, dict[TopicPartition, int]]:
-        """Copy committed offsets (see `mirror_groups`). Return the offsets that moved in the target."""
-        return self._offsets.copy(self._places)
+        """Copy the progress of all programs, and the schemas. Return the committed offsets that moved."""
+        if self._producer is None:
+            self._restart_clients()
+        assert self._producer is not None
+        moved = self._offsets.copy(self._places)
+        self._schemas.copy(self._producer, self._first_places)
+        self._queues.copy(self._producer, self._places)
+        # Applications refuse to run until this step, so they never see their state without their offsets.
+        copy_state(self._copies, self._producer, self._first_places)
+        return moved
 
     def refresh(self) -> dict[str, dict[TopicPartition, int]]:
         """Apply topic changes and copy committed offsets if a check is due. Called while following."""
@@ -470,9 +535,45 @@ class Mirror:
     def report(self, groups: Mapping[str, dict[TopicPartition, int]] | None = None) -> MirrorReport:
         """Return a report of the work done so far."""
         deleted: dict[TopicPartition, int] = defaultdict(int)
+        purged = {topic for own in applications(self.topics).values() for topic in own}
         for (tp, _), count in self._gaps.items():
-            deleted[tp] += count
-        return MirrorReport(tuple(self.topics.values()), self.records, dict(deleted), dict(groups or {}))
+            if tp.topic not in purged:  # an application deletes only what it no longer needs
+                deleted[tp] += count
+        moved, left = summarize(self._source, self.topics, self._offsets.names())
+        moved += [f"queue {name!r}" for name in sorted(self._queues.moved)]
+        left += [*self._queues.notes, *self._offsets.notes(self._places)]
+        if self._schemas.problem:
+            left.append(f"schemas: {self._schemas.problem}")
+        elif self._schemas.subjects:
+            moved.append(f"the schemas of {plural(len(self._schemas.subjects), 'subject')}")
+        if unfinished := self._unfinished_topics():
+            left.append(
+                f"the newest records of {', '.join(unfinished)}; stop their writers, let open transactions "
+                "end, and mirror again"
+            )
+        return MirrorReport(
+            tuple(self.topics.values()),
+            self.records,
+            dict(deleted),
+            dict(groups or {}),
+            tuple(moved),
+            tuple(left),
+        )
+
+    def _unfinished_topics(self) -> list[str]:
+        """Return the topics that have an open transaction, or have grown since the mirror started."""
+        existing = set() if self._follow else set(self._source.topics)
+        with self._source.consumer(isolation_level="read_uncommitted") as consumer:
+            partitions = [tp for tp in self._planned_ends if tp.topic in existing]
+            ends = consumer.end_offsets(partitions) if partitions else {}
+        return sorted({tp.topic for tp, end in ends.items() if end > self._planned_ends[tp]})
+
+
+def _for_target(records: list[Record]) -> list[Record]:
+    """Return a partition's records to send. Those of SQL's catalogue lose their condition, which is an offset."""
+    if records[0].topic == CATALOGUE:
+        return [msgspec.structs.replace(record, headers=()) for record in records]
+    return records
 
 
 def _close(client: Any) -> None:
@@ -490,7 +591,7 @@ def mirror(
     dry_run: bool = False,
     on_progress: Callable[[int], object] | None = None,
 ) -> MirrorReport:
-    """Copy topics, their configuration and committed offsets to another cluster.
+    """Copy topics to another cluster, with their configuration, schemas and the progress of their programs.
 
     Each record is copied exactly once. A later call resumes where the previous one stopped, even after a
     crash.
@@ -500,7 +601,7 @@ def mirror(
         target: A cluster, a directory or `kafka://host:port`.
         topics: Topic names, which may contain `*`, or a compiled regular expression. Defaults to all topics
             except internal ones.
-        groups: The consumer groups whose committed offsets are copied, in the same forms as `topics`.
+        groups: The consumer groups and queues whose progress is copied, in the same forms as `topics`.
             Defaults to all groups. Pass `[]` to copy none.
         follow: Keep copying until Ctrl-C is pressed, picking up new and changed topics. By default, stop at
             the current end offsets.
@@ -508,7 +609,7 @@ def mirror(
         on_progress: A function called after each transaction with the number of records in it.
 
     Returns:
-        A report of the topics, records and offsets that were copied.
+        A report of the topics, records and offsets that were copied, and of what stays behind.
 
     Raises:
         ConfigError: A topic or group does not exist, or the source cannot be mirrored to this target.

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import msgspec
 
+from streamlog.client.cluster.derived_topics import EVENT_TIME
 from streamlog.client.cluster.internals import images_of, is_remote, topic_options
 from streamlog.client.cluster.options import RETENTION_OPTIONS
 from streamlog.connectors.mirror.mirror_positions import Place
@@ -196,7 +197,8 @@ def applicable_options(
         except ConfigError:
             known = False
         exceeds_replicas = option == MIN_REPLICAS and value is not None and int(value) > replicas
-        if not known or option in EXCLUDED_OPTIONS or exceeds_replicas:
+        is_excluded = option in EXCLUDED_OPTIONS and (option, value) not in EVENT_TIME.items()
+        if not known or is_excluded or exceeds_replicas:
             left_out.append(option)
         else:
             applicable[option] = value

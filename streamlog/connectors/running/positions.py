@@ -2,6 +2,7 @@
 
     key ["logs", "7", TOPIC ID]    value {"path": ...}      one record per field of a source's position
     key ["logs"]                   value "PAUSED"           the connector is paused until it is resumed
+    key ["logs", "", "identity"]   value "ID"               written by a mirror; see `identity_of`
 
 A position is a dict of JSON values. Each field is stored separately, and only when it changes, so a source
 that reads ten thousand files writes one record when one file grows. A position is committed in the same
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 TOPIC: Final = "connect-offsets"
 OF_ANY_TOPIC: Final = ""
 """The topic ID assumed for legacy keys, which have none. The source's first topic adopts the position."""
+IDENTITY: Final = "identity"
 
 POLL_MS: Final = 50
 WARN_AFTER_POLLS: Final = 40
@@ -62,7 +64,7 @@ def stored_positions(cluster: Cluster) -> dict[tuple[str, str], dict[str, Any]]:
     topics = dict(describe_listed(cluster, cluster.topics, lambda name: (cluster.topic(name).topic_id, name)))
     return {
         (name, topics[topic_id]): _decoded(fields)
-        for (name, topic_id), fields in _folded(cluster).items()
+        for (name, topic_id), fields in stored_fields(cluster).items()
         if fields and topic_id in topics
     }
 
@@ -88,8 +90,10 @@ def copy_position(cluster: Cluster, other: str, name: str) -> None:
     if TOPIC in cluster.topics:
         wait_until_stable(cluster, other)
     fields = {
-        msgspec.json.encode([name, field, topic_id]): value
-        for (stored_id, topic_id), found in (_folded(cluster) if TOPIC in cluster.topics else {}).items()
+        key_of(name, field, topic_id): value
+        for (stored_id, topic_id), found in (
+            stored_fields(cluster) if TOPIC in cluster.topics else {}
+        ).items()
         if stored_id == other
         for field, value in found.items()
     }
@@ -165,7 +169,7 @@ def _records(
                 yield key, record.value
 
 
-def _folded(cluster: Cluster) -> dict[tuple[str, str], dict[str, bytes]]:
+def stored_fields(cluster: Cluster) -> dict[tuple[str, str], dict[str, bytes]]:
     """Return the latest fields of all positions, by source name and topic ID."""
     found: dict[tuple[str, str], dict[str, bytes]] = {}
     for key, value in _records(cluster):
@@ -180,6 +184,17 @@ def _folded(cluster: Cluster) -> dict[tuple[str, str], dict[str, bytes]]:
     return found
 
 
+def key_of(name: str, field: str, topic_id: str) -> bytes:
+    """Return the key of one field of a source's position."""
+    return msgspec.json.encode([name, field, topic_id])
+
+
+def identity_of(cluster: Cluster, stored: Mapping[tuple[str, str], Mapping[str, bytes]], name: str) -> str:
+    """Return the ID after which a source names external state, such as a replication slot. A move preserves it."""
+    moved = stored.get((name, IDENTITY))
+    return msgspec.json.decode(moved[""], type=str) if moved else cluster.topic(TOPIC).topic_id
+
+
 def _decoded(fields: Mapping[str, bytes]) -> dict[str, Any]:
     return {field: msgspec.json.decode(value) for field, value in fields.items()}
 
@@ -192,6 +207,8 @@ class Positions:
         self._name = name
         self._topic = topic
         self._topic_id = ""
+        self.identity = ""
+        """The result of `identity_of` at the last `read`."""
         self._fields: dict[str, bytes] = {}
         self._taken_over: dict[str, bytes] = {}
         self._pending: dict[str, bytes | None] = {}
@@ -201,7 +218,8 @@ class Positions:
         """Return the stored position, or `None` if there is none yet."""
         _make_topic(self._cluster)
         self._topic_id = self._cluster.topic(self._topic).topic_id
-        found = _folded(self._cluster)
+        found = stored_fields(self._cluster)
+        self.identity = identity_of(self._cluster, found, self._name)
         self._fields = found.get((self._name, self._topic_id), {})
         self._taken_over = found.get((self._name, OF_ANY_TOPIC), {})
         return _decoded(self._fields or self._taken_over) or None
@@ -219,10 +237,7 @@ class Positions:
         self._pending = {field: value for field, value in fields.items() if self._fields.get(field) != value}
         return {
             **{msgspec.json.encode([self._name, field]): None for field in self._taken_over},
-            **{
-                msgspec.json.encode([self._name, field, self._topic_id]): value
-                for field, value in self._pending.items()
-            },
+            **{key_of(self._name, field, self._topic_id): value for field, value in self._pending.items()},
         }
 
     def stored(self, position: Position | None) -> None:

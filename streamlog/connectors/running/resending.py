@@ -188,8 +188,8 @@ class _ResendOffsets:
         self.marked: set[Position] = set()
         self._committed: dict[int, int] = {}
         # Read the keys first: a key is deleted together with the commit of an offset that covers it.
-        if _marks_topic(topic) in cluster.topics:
-            with _reader(cluster, _marks_topic(topic)) as consumer:
+        if marks_topic(topic) in cluster.topics:
+            with _reader(cluster, marks_topic(topic)) as consumer:
                 for record in consumer:
                     topic_id, partition, offset = msgspec.json.decode(record.key or b"")
                     if topic_id != self._topic_id:
@@ -331,12 +331,12 @@ class _Run:
             if record is not None:
                 by_topic.setdefault(record.topic, []).append(record)
         if not self._has_marks_topic:
-            DerivedTopics(self._cluster, [self._topic]).ensure(_marks_topic(self._topic), 1, COMPACTED)
+            DerivedTopics(self._cluster, [self._topic]).ensure(marks_topic(self._topic), 1, COMPACTED)
             self._has_marks_topic = True
         with producer.transaction(consumer):
             for name, records in by_topic.items():
                 producer.send_many(name, records)
-            producer.send_many(_marks_topic(self._topic), marks)
+            producer.send_many(marks_topic(self._topic), marks)
         self.topics.update({name: len(records) for name, records in by_topic.items()})
         self.skipped += sum(record is None for record in originals)
 
@@ -392,8 +392,11 @@ class _Run:
         if destination is None:
             return original
         is_copy = was_written and offset.isdecimal()  # otherwise a source has never written it
-        if is_copy and not self._is_committed.get((original.topic, original.partition, int(offset)), True):
-            reason = "its original was aborted or is gone from"
+        is_hidden = is_copy and not self._is_committed.get(
+            (original.topic, original.partition, int(offset)), True
+        )
+        if is_hidden and destination.has_at(original, int(offset)):
+            reason = "its original was aborted in"
         elif (
             destination.is_superseded(original, int(offset))
             if is_copy
@@ -471,6 +474,13 @@ class _Destination:
         """Return whether a partition exists, and only an aborted transaction can hide one of its offsets."""
         return partition < self.partitions and not self._is_compacted
 
+    def has_at(self, original: Record, offset: int) -> bool:
+        """Return whether a record, committed or not, has an offset. In a mirror's copy, a letter's offset is stale."""
+        found = self._cluster.topic(self._topic)[original.partition].read(offset, 1)
+        return [(record.offset, record.key, record.value) for record in found] == [
+            (offset, original.key, original.value)
+        ]
+
     def has_later_record(self, original: Record) -> bool:
         """Return whether a record from another topic would replace a later one in a compacted topic."""
         records = self._latest_of(original.key).values() if self._is_compacted else ()
@@ -486,7 +496,10 @@ class _Destination:
         others = self._latest_of(original.key)
         own = others.pop(original.partition, None)
         if own is not None:
-            is_original = (own.offset, own.checksum) == (offset, _checksum(original))
+            # A mirror changes the offset, but not the timestamp.
+            is_original = own.checksum == _checksum(original) and (
+                own.offset == offset or own.timestamp == original.timestamp
+            )
             return not is_original or any(other.timestamp >= own.timestamp for other in others.values())
         if others or original.partition < 0:
             return bool(others)
@@ -595,7 +608,7 @@ def _group(topic: str) -> str:
     return f"resend-{topic}"
 
 
-def _marks_topic(topic: str) -> str:
+def marks_topic(topic: str) -> str:
     return f"connect-resent-{topic}"
 
 

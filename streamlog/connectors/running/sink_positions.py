@@ -21,7 +21,7 @@ users' sinks store exactly one offset per partition.
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -47,6 +47,8 @@ if TYPE_CHECKING:
 
 MARK: Final = "streamlog.offered="
 """The prefix of the mark in a commit's metadata."""
+_MOVED: Final = re.compile(re.escape(RESET) + r" (\S+) (\d+) (\d+);")
+"""A mirror's commit for a sink that was killed during a batch: the original topic ID and mark, and the new mark."""
 _KEY: Final = re.compile(r"(.* [^ .]+)(?:\.(\d+)(?:\.(\w+))?(?:\.(\w+))?)?")
 
 
@@ -100,6 +102,14 @@ def resume_offset(
     return min(stored.offset, end, max([committed, *shared]))
 
 
+def moved_metadata(commit: OffsetAndMetadata, topic_id: str, translate: Callable[[int], int]) -> str:
+    """Return the metadata with which a sink adopts its translated offset on a mirror's copy of a topic."""
+    if moved := _MOVED.match(commit.metadata):
+        return f"{RESET} {moved[1]} {moved[2]} {translate(int(moved[3]))};"
+    mark = _mark_of(commit) or 0
+    return f"{RESET} {topic_id} {mark} {translate(mark)};" if mark > commit.offset else RESET
+
+
 class SinkPositions:
     """Keeps the positions in one sink's target and the commits of its group consistent."""
 
@@ -141,7 +151,11 @@ class SinkPositions:
     ) -> None:
         """Seek to the loaded positions, after correcting them for resets and restores."""
         self._assignments += 1
-        resets = {tp: commit.offset for tp, commit in commits.items() if commit.metadata == RESET}
+        resets = {
+            tp: self._reset_offset(tp, commit)
+            for tp, commit in commits.items()
+            if commit.metadata.startswith(RESET)
+        }
         marks = self._marks(partitions, commits)
         firsts, ends = consumer.beginning_offsets(partitions), consumer.end_offsets(partitions)
         branches, rewound = {}, {}
@@ -150,7 +164,7 @@ class SinkPositions:
             stored, committed = self._stored.get(place), commits[tp].offset if tp in commits else firsts[tp]
             self._unmarked.pop(tp, None)
             if tp in resets:
-                offset = committed
+                offset = resets[tp]
             elif stored is None:
                 offset = min(committed, firsts[tp])  # a gap is reported
             else:
@@ -212,6 +226,14 @@ class SinkPositions:
             consumer.commit(marked)
         for tp in marked:
             self._unmarked.pop(tp, None)
+
+    def _reset_offset(self, tp: TopicPartition, commit: OffsetAndMetadata) -> int:
+        """Return the offset of a reset. After a move, it is past the last batch if the target has stored that."""
+        moved = _MOVED.match(commit.metadata)
+        if moved is None or (original := self._stored.get(f"{self._name} {tp} {moved[1]}")) is None:
+            return commit.offset
+        self._sink.write([], {original.key: original.offset})  # lets the sink undo an interrupted write
+        return int(moved[3]) if original.offset >= int(moved[2]) else commit.offset
 
     def _marks(
         self, partitions: list[TopicPartition], commits: Mapping[TopicPartition, OffsetAndMetadata]

@@ -86,7 +86,7 @@ class SourcePart:
         position = self._positions.read()
         introduce = getattr(self._source, "introduce", None)
         if callable(introduce):  # the source needs a unique name for its external state
-            introduce(self._name, self._cluster.topic(TOPIC).topic_id, self._topic)
+            introduce(self._name, self._positions.identity, self._topic)
         if hasattr(self._source, "use_table_topics"):
             self._source.use_table_topics(self._topic, self._open_table_topic)
         self._batches = iter(self._source(position))

@@ -8,7 +8,7 @@ import pytest
 
 import streamlog
 from streamlog import Cluster, TopicPartition
-from streamlog.connectors.mirror import mirror_positions
+from streamlog.connectors.mirror import mirror_copies, mirror_positions
 from streamlog.connectors.mirror import mirror_run as mirroring
 from streamlog.connectors.mirror.mirror_run import Mirror
 from streamlog.errors import ConfigError
@@ -64,7 +64,7 @@ def test_translated_offset_points_to_the_next_record(run: Mirror, cluster: Clust
     assert set(redelivery_counts(run, cluster, other)) == {0}
 
 
-def test_other_producers_in_the_target_cause_bounded_redelivery(
+def test_other_producers_in_the_target_cause_no_redelivery(
     cluster: Cluster, other: Cluster, run: Mirror
 ) -> None:
     fill(cluster, "orders", 30, partitions=1)
@@ -73,12 +73,13 @@ def test_other_producers_in_the_target_cause_bounded_redelivery(
         while not run.at_end:
             run.step()
             producer.send("orders", b"not mirrored").result()
-    assert 0 < max(redelivery_counts(run, cluster, other)) < 40
+    assert max(redelivery_counts(run, cluster, other)) == 0
 
 
-def test_deletion_or_compaction_causes_bounded_redelivery(
-    run: Mirror, cluster: Cluster, other: Cluster
+def test_points_without_runs_cause_bounded_redelivery(
+    run: Mirror, cluster: Cluster, other: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr(mirror_copies, "_decode_runs", lambda data: [])
     cluster.topic("orders")[0].delete_records(25)
     assert max(redelivery_counts(run, cluster, other)) <= 40
     other.topic("orders")[0].delete_records(25)

@@ -1,0 +1,69 @@
+"""Describe the programs that a mirror moves, and what stays behind. Nothing is changed."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote
+
+from streamlog.client.cluster.flow_registry import Component, components
+from streamlog.client.cluster.internals import backend_of, is_remote
+from streamlog.client.scheduling.stored import SCHEDULE_PREFIX
+from streamlog.connectors.mirror.mirror_state import CATALOGUE, STORES, applications
+from streamlog.errors import AuthorizationError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.connectors.mirror.mirror_topics import MirroredTopic
+
+
+def summarize(
+    source: Cluster, topics: Mapping[str, MirroredTopic], groups: list[str]
+) -> tuple[list[str], list[str]]:
+    """Return descriptions of the programs that can resume on the target, and of what is not copied."""
+    existing, source_groups = set(source.topics), source.groups
+    state, moved, left = applications(existing), [], list(_omitted_options(topics))
+    described: list[Component] = []
+    with suppress(AuthorizationError):
+        described = [part for part in components(source).values() if part.group in (None, *source_groups)]
+    for part in described:
+        needed = {*(part.inputs or part.outputs), *part.internal}
+        if part.kind in ("application", "query"):
+            needed |= {f"{part.group}{STORES}", *state.get(part.group or "", ())}
+        if part.kind == "group" or needed.isdisjoint(topics):
+            continue
+        if part.kind == "query":
+            needed |= {CATALOGUE, *part.outputs}
+        missing = sorted(needed.intersection(existing).difference(topics))
+        if part.group not in (None, *groups):
+            missing.append(f"the group {part.group}")
+        if missing:
+            left.append(f"{part.kind} {part.name!r}, which also needs {', '.join(missing)}")
+        else:
+            moved.append(f"{part.kind} {part.name!r}")
+    owners = {*state, *(part.group for part in described if part.kind in ("application", "query"))}
+    for name in _state_stores(source):
+        if re.sub(r"[~@]\d+$", "", name) not in owners and not name.startswith(
+            SCHEDULE_PREFIX
+        ):  # those are rebuilt
+            left.append(f"state store {name!r}")
+    return sorted(moved), left
+
+
+def _omitted_options(topics: Mapping[str, MirroredTopic]) -> Iterator[str]:
+    for topic in topics.values():
+        if "event.store" in topic.left_out:
+            yield f"event store {topic.name!r}: conditional appends, which Kafka lacks; its events are copied"
+        if options := [option for option in topic.left_out if option != "event.store"]:
+            yield f"{topic.name} is copied without {', '.join(options)} (not applicable to the target)"
+
+
+def _state_stores(cluster: Cluster) -> list[str]:
+    if not is_remote(cluster):
+        directory: Any = backend_of(cluster).directory
+        with suppress(FileNotFoundError), os.scandir(directory.streams_path) as entries:
+            return sorted(unquote(entry.name) for entry in entries if entry.is_dir())
+    return []

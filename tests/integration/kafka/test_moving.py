@@ -1,0 +1,65 @@
+"""Moving programs to a real Kafka and back."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+import streamlog
+from streamlog import Cluster
+from streamlog.backends.kafka.direct_requests import DirectRequests
+from streamlog.errors import ClusterAuthorizationError
+from tests.connectors.mirror.test_moving import finish_all_but, remaining_jobs
+from tests.integration.kafka.conftest import running
+from tests.integration.moved_shop import check_move_there_and_back
+
+
+@pytest.mark.timeout(600)
+def test_whole_application_moves_there_and_back(
+    tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    def mirror(source: str, target: str) -> None:
+        done = subprocess.run(
+            [sys.executable, "-m", "streamlog", "mirror", source, target],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        assert done.returncode == 0, done.stderr
+        assert "queue 'postman'" in done.stderr and "stays behind" not in done.stderr, done.stderr
+
+    with running(tmp_path_factory, "empty-kafka") as addresses:
+        check_move_there_and_back(tmp_path, f"kafka://{addresses[0]}", mirror)
+
+
+def test_finished_jobs_that_kafka_runs_again_are_announced(
+    cluster: Cluster, connected: Cluster, name: str
+) -> None:
+    finish_all_but(cluster, name, b"4")
+    cluster.share_group(name, record_lock_duration_ms=7_200_000)
+    assert (
+        "2 finished jobs will run again" in streamlog.mirror(cluster, connected, dry_run=True).left_behind[0]
+    )
+    assert "7200000, which the target rejects" in streamlog.mirror(cluster, connected).left_behind[-1]
+    assert [job.value for job in remaining_jobs(connected, name)] == [b"4", b"6", b"8"]
+
+
+def test_half_finished_queue_moves_from_kafka(
+    cluster: Cluster, connected: Cluster, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    finish_all_but(connected, name, b"4", delay="1h")
+    with connected.producer() as producer:
+        producer.send(name, b"new", partition=0)
+    assert streamlog.mirror(connected, cluster, name, groups=name).left_behind == ()
+    assert [job.value for job in remaining_jobs(cluster, name)] == [b"new"]
+    assert [job.value for job in cluster.share_group(name).scheduled()] == [b"4"]
+
+    def deny(*arguments: object) -> None:
+        raise ClusterAuthorizationError("denied")
+
+    monkeypatch.setattr(DirectRequests, "read_share_state", deny)
+    [note] = streamlog.mirror(connected, ":memory:", name, groups=name).left_behind
+    assert "will run again" in note and "ClusterAction" in note
