@@ -23,6 +23,34 @@ def values(cluster: Cluster, topic: str) -> list[tuple[bytes | None, bytes | Non
         return [(record.key, record.value) for record in consumer]
 
 
+def send(cluster: Cluster, topic: str, numbers: range) -> None:
+    """Send each number in its own transaction, so that the offsets of a copy differ."""
+    cluster.create_topic(topic, partitions=2, exist_ok=True)
+    with cluster.producer(transactional_id=topic) as producer:
+        for number in numbers:
+            with producer.transaction():
+                producer.send(topic, b"%d" % number, b"ad"[number % 2 :][:1], partition=number % 2)
+
+
+def finish_all_but(cluster: Cluster, name: str, kept: bytes, delay: Any = None) -> None:
+    """Enqueue ten jobs, release one of them and accept the others."""
+    send(cluster, name, range(10))
+    with cluster.share_group(name, [name]).consumer() as consumer:
+        seen = set()
+        while len(seen) < 10:
+            for job in consumer.poll(1):
+                seen.add(job.value)
+                if job.value == kept:
+                    consumer.acknowledge(job, "release", delay=delay)
+        consumer.commit()
+
+
+def remaining_jobs(cluster: Cluster, name: str) -> list[Any]:
+    jobs: list[Any] = []
+    cluster.share_group(name, [name]).run(jobs.append, stop_at_end=True)
+    return sorted(jobs, key=lambda job: job.value)
+
+
 class Shop:
     """The programs, and their effects outside the cluster."""
 

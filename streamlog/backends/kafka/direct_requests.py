@@ -77,12 +77,14 @@ class DirectRequests:
 
         return self._retried(ask)
 
-    def read_share_state(self, group_id: str, topic_id: bytes, partition: int) -> Any:
-        """Return the stored state of a share partition. This needs the permission ClusterAction."""
+    def read_share_state(self, group_id: str, topic_id: bytes, partition: int, epoch: int) -> Any:
+        """Return the stored state of a share partition. This needs the permission ClusterAction.
+
+        `epoch` must be the stored leader epoch. A higher one would fence the partition's leader.
+        """
         context = f"the state of share group {group_id!r} could not be read"
         key = f"{group_id}:{b64encode(topic_id, b'-_').decode().rstrip('=')}:{partition}"
-        # With the epoch -1, the coordinator does not take the sender for a new leader.
-        topics = [{"topic_id": topic_id, "partitions": [{"partition": partition, "leader_epoch": -1}]}]
+        topics = [{"topic_id": topic_id, "partitions": [{"partition": partition, "leader_epoch": epoch}]}]
 
         def ask() -> Any:
             lookup = {"key_type": SHARE_KEY_TYPE, "coordinator_keys": [key]}

@@ -105,9 +105,14 @@ class ShareProgress:
         """Return the finished offsets of a partition. If the brokers deny the request, only count them."""
         if not (backlog.lag and backlog.finished):
             return QueueProgress(backlog.start)
-        topic_id = bytes.fromhex(self._connection.topic(tp.topic).topic_id)
+        wanted = [
+            {"group_id": self._group_id, "topics": [{"topic_name": tp.topic, "partitions": [tp.partition]}]}
+        ]
+        [topic] = self._ask(self._group_id, "DescribeShareGroupOffsets", 1, groups=wanted)["topics"]
         try:
-            state = DirectRequests(self._connection).read_share_state(self._group_id, topic_id, tp.partition)
+            state = DirectRequests(self._connection).read_share_state(
+                self._group_id, bytes(topic["topic_id"]), tp.partition, topic["partitions"][0]["leader_epoch"]
+            )
         except StreamlogError:
             return QueueProgress(backlog.start, unlocated=backlog.finished)
         end, unfinished = max(backlog.start, state["start_offset"]), []

@@ -87,8 +87,8 @@ class Queues:
                 if count:
                     self._warn(
                         name,
-                        f"up to {plural(count, 'finished job')} will run again, because Kafka "
-                        "identifies them only to a user with the permission ClusterAction",
+                        f"up to {plural(count, 'finished job')} will run again, because the source does "
+                        "not identify them; Kafka requires the permission ClusterAction for that",
                     )
                 if config.dead_letters in set(self._copies.source.topics) - {tp.topic for tp in places}:
                     self.notes[f"queue {name!r}: its dead letters in {config.dead_letters}"] = None

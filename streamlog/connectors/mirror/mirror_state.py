@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from importlib import import_module
@@ -44,7 +45,7 @@ def copy_state(copies: Copies, producer: Producer, topics: Mapping[str, Place]) 
     """Write the state that belongs to some topics, each given with its first partition."""
     existing, places = set(copies.source.topics), set(topics.values())
     for name, place in topics.items():
-        if name.endswith(STORES) and copies.place(place.topic_id, 1) is None:
+        if name.endswith(STORES) and copies.place(place.topic_id, 1) is None and _is_compacted(copies, name):
             write_entries(copies, producer, name, _deployment(copies, place), places)
         if marks_topic(name) in existing:
             write_entries(copies, producer, marks_topic(name), _resent_letters(copies, place), places)
@@ -52,6 +53,10 @@ def copy_state(copies: Copies, producer: Producer, topics: Mapping[str, Place]) 
         write_entries(copies, producer, CATALOGUE, _catalogue(copies, topics[CATALOGUE]), places)
     if positions.TOPIC in existing:
         write_entries(copies, producer, positions.TOPIC, _source_positions(copies, places), places)
+
+
+def _is_compacted(copies: Copies, topic: str) -> bool:
+    return "compact" in copies.source.topic(topic).config["cleanup.policy"]
 
 
 def _deployment(copies: Copies, place: Place) -> Iterator[Entry]:
@@ -85,7 +90,11 @@ def _resent_letters(copies: Copies, place: Place) -> Iterator[Entry]:
 
 
 def _source_positions(copies: Copies, places: Collection[Place]) -> Iterator[Entry]:
-    with suppress(AuthorizationError):  # the topic may be that of Kafka Connect
+    def translated(data: bytes) -> bytes:
+        """Replace topic IDs. A source that fills several topics also has theirs in its fields and values."""
+        return re.sub(rb"\b[0-9a-f]{32}\b", lambda found: copies.topic_id(found[0].decode()).encode(), data)
+
+    with suppress(AuthorizationError, msgspec.DecodeError):  # the topic may be that of Kafka Connect
         stored = positions.stored_fields(copies.source)
         for (name, topic_id), fields in stored.items():
             if fields and (place := copies.place(topic_id)) and place in places:
@@ -94,4 +103,4 @@ def _source_positions(copies: Copies, places: Collection[Place]) -> Iterator[Ent
                     place, positions.key_of(name, "", positions.IDENTITY), msgspec.json.encode(identity)
                 )
                 for field, value in fields.items():
-                    yield Entry(place, positions.key_of(name, field, place.copy_id), value)
+                    yield Entry(place, translated(positions.key_of(name, field, topic_id)), translated(value))

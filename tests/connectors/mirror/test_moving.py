@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import random
+import sqlite3
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -17,24 +18,23 @@ from streamlog.connectors.mirror.mirror_queues import merged
 from streamlog.connectors.running.positions import Positions
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
-from streamlog.runtime.clock import ManualClock
+from streamlog.record import OffsetAndMetadata, TopicPartition
 from streamlog.streams import col, tumbling
-from tests.integration.moved_shop import check_move_there_and_back, values
+from streamlog.streams.tasks.progress import TimeProgress, decode_progress
+from streamlog.testing.moving_clock import MovingClock
+from tests.integration.moved_shop import (
+    check_move_there_and_back,
+    finish_all_but,
+    remaining_jobs,
+    send,
+    values,
+)
 
 
 @pytest.fixture
 def other() -> Iterator[Cluster]:
     with streamlog.open(":memory:", sync="off") as cluster:
         yield cluster
-
-
-def send(cluster: Cluster, topic: str, numbers: range) -> None:
-    """Send each number in its own transaction, so that the offsets of a copy differ."""
-    cluster.create_topic(topic, partitions=2, exist_ok=True)
-    with cluster.producer(transactional_id=topic) as producer:
-        for number in numbers:
-            with producer.transaction():
-                producer.send(topic, b"%d" % number, b"ad"[number % 2 :][:1], partition=number % 2)
 
 
 def counting(cluster: Cluster) -> Streams:
@@ -46,25 +46,6 @@ def counting(cluster: Cluster) -> Streams:
 def count(cluster: Cluster) -> int:
     counting(cluster).run(stop_at_end=True)
     return int(values(cluster, "counts")[-1][1])
-
-
-def finish_all_but(cluster: Cluster, name: str, kept: bytes, delay: Any = None) -> None:
-    """Enqueue ten jobs, release one of them and accept the others."""
-    send(cluster, name, range(10))
-    with cluster.share_group(name, [name]).consumer() as consumer:
-        seen = set()
-        while len(seen) < 10:
-            for job in consumer.poll(1):
-                seen.add(job.value)
-                if job.value == kept:
-                    consumer.acknowledge(job, "release", delay=delay)
-        consumer.commit()
-
-
-def remaining_jobs(cluster: Cluster, name: str) -> list[Any]:
-    jobs: list[Any] = []
-    cluster.share_group(name, [name]).run(jobs.append, stop_at_end=True)
-    return sorted(jobs, key=lambda job: job.value)
 
 
 def test_whole_application_moves_there_and_back(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -119,9 +100,7 @@ def test_copy_without_the_deleted_input_cannot_rebuild_a_store(cluster: Cluster,
         counting(other).reset("n")
 
 
-def test_windows_continue_with_records_waiting_in_a_repartition_topic(
-    cluster: Cluster, other: Cluster
-) -> None:
+def test_open_windows_continue(cluster: Cluster, other: Cluster) -> None:
     def run(on: Cluster, rounds: range) -> None:
         for number in rounds:
             with on.producer(value_serializer="json") as producer:
@@ -158,7 +137,7 @@ def test_rehearsal_that_ran_programs_is_reported_and_can_be_deleted(
 
 
 def test_deletion_whose_tombstone_expired_after_a_rehearsal_is_copied() -> None:
-    clock = ManualClock()
+    clock = MovingClock()
     with (
         streamlog.open(":memory:", sync="off", runtime=clock.runtime()) as source,
         streamlog.open(":memory:", sync="off", runtime=clock.runtime()) as target,
@@ -170,7 +149,7 @@ def test_deletion_whose_tombstone_expired_after_a_rehearsal_is_copied() -> None:
         producer.send("rows", None, b"gone").result()
         for _ in range(3):
             producer.send("rows", b"2", b"new").result()
-            clock.advance(days=2)
+            clock.advance(2 * 86_400)
             source.clean()
         assert b"gone" not in dict(values(source, "rows"))
         streamlog.mirror(source, target)
@@ -213,6 +192,33 @@ def test_source_keeps_its_position_and_identity_with_selected_topics(
     before, after = (Positions(side, "log", "lines") for side in (cluster, other))
     assert after.read() == before.read() is not None
     assert after.identity == before.identity
+
+
+def test_imported_tables_are_not_imported_again(cluster: Cluster, other: Cluster, tmp_path: Path) -> None:
+    pytest.importorskip("sqlalchemy")
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as database:
+        database.executescript(
+            "CREATE TABLE items (id INTEGER PRIMARY KEY); INSERT INTO items VALUES (1), (2)"
+        )
+    for side in (cluster, other):
+        with connectors.Worker(side) as worker:
+            worker.source("shop", connectors.tables(f"sqlite:///{tmp_path / 'shop.db'}"), to="shop")
+            worker.run(stop_at_end=True)
+        streamlog.mirror(cluster, other)
+    assert len(values(other, "shop.items")) == 2
+
+
+def test_records_processed_ahead_of_the_commit_stay_processed(cluster: Cluster, other: Cluster) -> None:
+    send(cluster, "in", range(10))
+    tp = TopicPartition("in", 0)
+    for original, translated in (((7, 1_000, 4), (4, 1_000, 2)), ((9, 2_000, 6), (5, 2_000, 3))):
+        with cluster.consumer(group_id="app") as consumer:
+            consumer.commit({tp: OffsetAndMetadata(2, TimeProgress(5, done=(original,)).encode())})
+        streamlog.mirror(cluster, other)
+        with other.consumer(group_id="app") as consumer:
+            assert decode_progress(consumer.committed_metadata(tp), False) == TimeProgress(
+                5, done=(translated,)
+            )
 
 
 def test_queue_keeps_attempts_and_the_jobs_of_the_target(cluster: Cluster, other: Cluster) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -12,12 +13,10 @@ import streamlog
 from streamlog import Cluster
 from streamlog.backends.kafka.direct_requests import DirectRequests
 from streamlog.errors import ClusterAuthorizationError
-from tests.connectors.mirror.test_moving import finish_all_but, remaining_jobs
 from tests.integration.kafka.conftest import running
-from tests.integration.moved_shop import check_move_there_and_back
+from tests.integration.moved_shop import check_move_there_and_back, finish_all_but, remaining_jobs
 
 
-@pytest.mark.timeout(600)
 def test_whole_application_moves_there_and_back(
     tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
@@ -63,3 +62,9 @@ def test_half_finished_queue_moves_from_kafka(
     monkeypatch.setattr(DirectRequests, "read_share_state", deny)
     [note] = streamlog.mirror(connected, ":memory:", name, groups=name).left_behind
     assert "will run again" in note and "ClusterAction" in note
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with streamlog.open(":memory:", sync="off") as opened:
+        yield opened
