@@ -53,7 +53,18 @@ COMMANDS: Final = {
     "connect": "commands.connect",
 }
 
-CONNECT: Final = ("run", "status", "offsets", "pause", "resume", "restart", "stop", "resend")
+CONNECT: Final = (
+    "run",
+    "status",
+    "offsets",
+    "pause",
+    "resume",
+    "restart",
+    "stop",
+    "reset",
+    "delete",
+    "resend",
+)
 """The subcommands of `connect`. Only `streamlog connect --help` lists them, not `streamlog --help`."""
 
 EPILOG: Final = """\

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
 from streamlog.backends.remote import KAFKA
 from streamlog.client.cluster.connectors import ConnectorInfo
-from streamlog.client.cluster.internals import backend_of
+from streamlog.client.cluster.flow_registry import Component, write_values
+from streamlog.client.cluster.internals import backend_of, is_shared
 from streamlog.client.timeouts import milliseconds
 from streamlog.config.durations import Seconds
+from streamlog.connectors.files.earlier_reads import ORIGIN_FIELD
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD
-from streamlog.connectors.running.connector import PAUSED
+from streamlog.connectors.resetting import adopted_logs, clear_fields, clear_source, slots
+from streamlog.connectors.running.connector import FAILED, FINISHED, PAUSED, STOPPED
 from streamlog.connectors.running.positions import keep_paused, paused_connectors, stored_positions
 from streamlog.connectors.running.requests import ask_workers
 from streamlog.connectors.running.source_part import PREFIX
+from streamlog.connectors.running.standby import runner_lock
 from streamlog.errors import ConfigError, IllegalStateError, UnsupportedOperationError
 
 if TYPE_CHECKING:
@@ -59,6 +65,49 @@ class Control:
     def stop(self, name: str) -> list[ConnectorInfo]:
         return self._apply("stop", name)
 
+    def reset(self, name: str, *, url: str | None = None) -> None:
+        with self._stopped("reset", name) as kind:
+            if kind == "sink":
+                self._cluster.consumer_group(PREFIX + name).reset_offsets("earliest")
+                return
+            for (other, topic), fields in adopted_logs(self._cluster, name).items():
+                with self._stopped("reset", other):
+                    clear_fields(self._cluster, other, topic, fields)
+            clear_source(self._cluster, name, url)
+
+    def delete(self, name: str, *, url: str | None = None) -> None:
+        cluster = self._cluster
+        with self._stopped("delete", name):
+            clear_source(cluster, name, url)
+            if PREFIX + name in cluster.groups:
+                cluster.consumer_group(PREFIX + name).delete()
+            if f"{PREFIX}{name}-tasks" in cluster.topics:
+                cluster.delete_topic(f"{PREFIX}{name}-tasks")
+            if name in paused_connectors(cluster):
+                keep_paused(cluster, name, False)
+            write_values(cluster, {Component(kind="source", name=name).key.encode(): None})
+            ask_workers(cluster, {"verb": "delete", "name": name})
+
+    @contextmanager
+    def _stopped(self, verb: str, name: str) -> Iterator[str]:
+        """Yield the kind of a connector that is not running, and keep other processes from starting it."""
+        backend_of(self._cluster).check_may_write("changing the offsets of a connector")
+        known = self.status()
+        found = [connector for connector in known if connector.name == name]
+        if not found:
+            raise _unknown(name, [connector.name for connector in known])
+        lock = runner_lock(self._cluster, name) if is_shared(self._cluster) else None
+        is_running = any(one.pid and one.state not in (STOPPED, FAILED, FINISHED) for one in found)
+        if is_running or (lock is not None and not lock.acquire()):
+            raise IllegalStateError(
+                f"cannot {verb} connector {name!r} while it is running; stop it with `streamlog connect stop {name}`"
+            )
+        try:
+            yield found[0].kind
+        finally:
+            if lock is not None:
+                lock.release()
+
     def _apply(self, verb: str, name: str) -> list[ConnectorInfo]:
         reports = ask_workers(self._cluster, {"verb": verb, "name": name}) if isinstance(name, str) else []
         stored = stored_connectors(self._cluster)
@@ -88,7 +137,12 @@ def stored_connectors(cluster: Cluster) -> dict[str, ConnectorInfo]:
         connector.topics[:] = sorted({*connector.topics, topic})
         if SKIPPED_FIELD in position:
             connector.details["skipped"] = position.pop(SKIPPED_FIELD)
+        position.pop(ORIGIN_FIELD, None)
         connector.offsets.update({part: position} if part else position)
+    for name, slot in slots(
+        cluster
+    ).items():  # a slot retains the database's log even if its topic was deleted
+        found.setdefault(name, ConnectorInfo(name, "source")).details["slot"] = slot
     topics = set(cluster.topics)
     for group_id in cluster.groups:
         # A group with a tasks topic distributes the tasks of a source connector, so it is not a sink.

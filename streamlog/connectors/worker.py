@@ -28,6 +28,8 @@ from streamlog.client.cluster.internals import is_shared, runtime_of
 from streamlog.client.cluster.letters import make_topic
 from streamlog.client.groups.consumer_group import check_letters_unread
 from streamlog.config.durations import Seconds, duration_ms
+from streamlog.connectors.files.earlier_reads import EarlierReads
+from streamlog.connectors.files.file_source import FileSource
 from streamlog.connectors.mirror.mirror_connector import MirrorSource
 from streamlog.connectors.running.connector import FAILED, PAUSED, RUNNING, Connector
 from streamlog.connectors.running.describing import component_of
@@ -137,6 +139,8 @@ class Worker:
         Raises:
             ConfigError: An argument is invalid, or the name is already in use.
         """
+        if options.get("parse_logs"):
+            raise ConfigError(f"connector {name!r}: parse_logs is an option of sinks", option="parse_logs")
         if isinstance(source, MirrorSource):
             self._check(name, source.connector)
             self._add(source.connector(self._cluster, name, parsed(name, options), to))
@@ -149,6 +153,9 @@ class Worker:
         create_topic(self._cluster, to, source)
         _make_dead_letters(self._cluster, checked, [to])
         check_positions_topic(self._cluster)
+        if isinstance(source, FileSource):
+            is_filtered = checked.transform is not None or checked.predicate is not None
+            source.earlier_reads = EarlierReads(self._cluster, name, to, is_filtered)
         kind = SharedSourceConnector if is_partitioned else SourceConnector
         self._add(kind(self._cluster, name, checked, source, to))
 
@@ -161,7 +168,7 @@ class Worker:
                 durably stored.
             topics: The topic or topics to read. If a source of this worker creates its own topics, as with
                 `topic_per_table`, the sink waits for them.
-            **options: The options of `source`, and `max_poll_records`.
+            **options: The options of `source`, `max_poll_records` and `parse_logs`.
 
         Raises:
             ConfigError: An argument is invalid, or the name is already in use.
@@ -180,6 +187,10 @@ class Worker:
             )
         check_letters_unread(f"connector {name!r}", tuple(names), checked.errors_deadletterqueue_topic_name)
         _make_dead_letters(self._cluster, checked, existing)
+        if checked.parse_logs:
+            from streamlog.connectors.running.log_columns import LogColumns  # it compiles many patterns
+
+            checked = msgspec.structs.replace(checked, transform=LogColumns(self._cluster, checked.transform))
         self._add(SinkConnector(self._cluster, name, checked, sink, names))
 
     def _may_create_topics(self) -> bool:
@@ -436,6 +447,12 @@ class Worker:
             for _ in range(SETTLE_POLLS):
                 if connector.state != before or waiter.wait(POLL_MS):
                     break
+        elif verb == "delete" and connector.has_ended:
+            with self._changing:  # other threads may be iterating over the old dict
+                self._connectors = {
+                    name: one for name, one in self._connectors.items() if one is not connector
+                }
+                self._held.discard(connector.name)
         elif verb in ("stop", "restart"):
             with self._changing:
                 if self._stop_answering is None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Sequence
 from typing import Final
 
 from streamlog.errors import UnsupportedOperationError
@@ -12,7 +13,7 @@ _SIGNATURES: Final = {
     b"PK\x03\x04": "a workbook or ZIP archive; save each sheet as CSV, or extract the archive",
     b"\xd0\xcf\x11\xe0": "a workbook or another Microsoft Office file; save each sheet as CSV",
     b"%PDF-": "a PDF document",
-    b"PAR1\x15": "a Parquet file",
+    b"PAR1\x15": "a Parquet file; use --format parquet",
     b"ARROW1\0": "an Arrow file",
     b"Obj\x01": "an Avro file",
     b"SQLite format 3\0": "a SQLite database",
@@ -28,6 +29,13 @@ _CONTROL_SHARE_MAX: Final = 0.03
 """Random bytes have about 7% of these control characters, and text has almost none."""
 _MARKUP: Final = re.compile(rb"\s*<(?:\?xml|!doctype|html)", re.IGNORECASE)
 _JSON: Final = re.compile(rb'\s*(?:\[\s*)?\{\s*"[^"\n]*"\s*:')
+
+
+def implied_format(paths: Sequence[str], items: str | None) -> str | None:
+    """Return the format that the `items` option or the names of all input files imply, if any."""
+    if items is not None:
+        return "json"
+    return "parquet" if paths and all(path.lower().endswith(".parquet") for path in paths) else None
 
 
 def reject_known_formats(head: bytes) -> None:

@@ -13,7 +13,9 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from streamlog.errors import UnsupportedOperationError
 from streamlog.files.json_numbers import quote_non_finite
+from streamlog.files.json_paths import json_at, summary
 
 _WHITESPACE: Final = b" \t\r\n"
 _STRING: Final = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"')
@@ -34,7 +36,14 @@ class Entries(NamedTuple):
 class Documents:
     """An incremental splitter that finds the JSON documents in a sequence of lines."""
 
-    def __init__(self) -> None:
+    def __init__(self, items: str | None = None) -> None:
+        """Create a splitter.
+
+        Args:
+            items: The path of an array in each document, whose elements replace the document. For a document
+                without it, the methods raise `UnsupportedOperationError`, whose message follows the file's name.
+        """
+        self._items = items
         self._open: list[bytes] = []
         self._depth = 0
         self._position: int | str = 0
@@ -59,7 +68,7 @@ class Documents:
                 if not text:
                     continue
                 if not _is_beginning(text):
-                    _add(found, position, text)
+                    self._add(found, position, text)
                     continue
                 self._position, self._indent = position, _indent(line)
             if text:
@@ -95,11 +104,28 @@ class Documents:
             del self._open[self._last_index :]
         self._close(found)
         if is_separate:
-            _add(found, self._last_position, last.strip(_WHITESPACE))
+            self._add(found, self._last_position, last.strip(_WHITESPACE))
 
     def _close(self, found: Entries) -> None:
-        _add(found, self._position, b"\n".join(self._open).strip(_WHITESPACE))
+        self._add(found, self._position, b"\n".join(self._open).strip(_WHITESPACE))
         self._open, self._depth = [], 0
+
+    def _add(self, found: Entries, position: int | str, text: bytes) -> None:
+        _add(found, position, text if self._items is None else _array_at(text, self._items))
+
+
+def _array_at(text: bytes, path: str) -> bytes:
+    content = msgspec.Raw(quote_non_finite(text, _MASK))
+    found = json_at(content, path)
+    if found is None:
+        error = _syntax_error(text)
+        raise UnsupportedOperationError(
+            f"has invalid JSON: {error}" if error else f"has no {path!r} in {summary(content)}"
+        )
+    array = _unmasked(bytes(found))
+    if not array.startswith((b"[", b"null")):
+        raise UnsupportedOperationError(f"has no array at {path!r}, but {summary(found)}")
+    return b"[]" if array == b"null" else array
 
 
 def is_json(text: bytes) -> bool:

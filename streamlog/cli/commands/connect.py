@@ -52,6 +52,8 @@ Examples:
   streamlog connect 'logs/*.log' lines sqlite:///logs.db --follow
   streamlog connect ./orders.csv orders --format csv    import CSV, with field names from its header
   streamlog connect sqlite:///shop.db shop --all-tables import each table into a topic shop.TABLE
+  streamlog connect ./users.parquet users --key id      import Parquet, with record keys from a column
+  streamlog connect ./reply.json events --items data    import the array in {"data": [...]}
   streamlog connect orders ./orders.csv                 export the topic as CSV
   streamlog connect orders lake/                        write Parquet files (or to s3://BUCKET/NAME)
   streamlog connect run connectors.toml --follow        run the connectors in a configuration file
@@ -61,6 +63,7 @@ Managing connectors, including those that run in another process:
   streamlog connect status                              list connectors with their state and lag
   streamlog connect offsets NAME                        show a connector's offsets
   streamlog connect pause|resume|restart|stop NAME      control a connector
+  streamlog connect reset|delete NAME                   start over, or remove it and its replication slot
   streamlog connect resend TOPIC                        replay a dead-letter topic
 
 If the command is stopped or killed, run it again to resume where it left off.
@@ -77,6 +80,13 @@ FILE is a TOML or JSON file with one table per connector, containing `from`, `to
 """
 RETRY_TIMEOUT_MS: Final = 30_000
 """The time to keep retrying an unavailable server. With --follow there is no limit."""
+
+_NEEDS: Final = {
+    "key": "input files, or one column and a database to write to",
+    "items": "JSON files or an HTTP source",
+    "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
+}
+"""The endpoints without which a flag would have no effect."""
 
 UNFINISHED: Final = (
     "its last line has no newline yet, or its last record may be incomplete; use --complete to copy it now"
@@ -108,11 +118,22 @@ def add_parser(commands: Commands) -> None:
     )
     parser.add_argument(
         "--format",
-        choices=["json", "csv"],
-        help="parse input files as JSON (documents may span lines or be in an array) or as CSV",
+        choices=["json", "csv", "parquet"],
+        help="parse input files as JSON (documents may span lines or be in an array), CSV or Parquet",
     )
     add_file_arguments(parser)
     add_table_arguments(parser)
+    parser.add_argument(
+        "--key",
+        type=lambda text: [name.strip() for name in text.split(",")],
+        metavar="COLUMN,...",
+        help="the column that identifies a row: the record key for input files, and the primary key for a database",
+    )
+    parser.add_argument(
+        "--parse-logs",
+        action="store_true",
+        help="write log lines to the sink with the columns that SQL sees, such as time, level and message",
+    )
     parser.add_argument(
         "--complete",
         action="store_true",
@@ -341,13 +362,22 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
             _check_files(source)
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
             options.update(format=arguments.format, pattern=arguments.pattern)
-            options.update(file_options(arguments))
+            options.update(file_options(arguments), key=arguments.key)
+        elif source.startswith(("http://", "https://")) and arguments.items is not None:
+            options["items"] = arguments.items
+        if arguments.key and len(arguments.key) == 1 and endpoints.takes(target, "key"):
+            options["key"] = arguments.key[0]
+        if arguments.parse_logs and endpoints.topic_of(source) is not None:
+            options["parse_logs"] = True
         if arguments.dead_letters is not None:
             options["errors_deadletterqueue_topic_name"] = arguments.dead_letters
         if endpoints.takes(target, "auto_evolve"):
             # This is convenient for ad hoc copies. To choose otherwise, use a configuration file.
             options["auto_evolve"] = True
         steps.append(endpoints.Step(endpoints.name_for(source, target), source, target, options))
+    for option, need in _NEEDS.items():
+        if getattr(arguments, option) and not any(option in step.options for step in steps):
+            raise UsageError(f"--{option.replace('_', '-')} needs {need}")
     return steps
 
 

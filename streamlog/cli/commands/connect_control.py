@@ -1,6 +1,6 @@
-"""`streamlog connect status|offsets|pause|resume|restart|stop|resend`: inspect and control connectors.
+"""`streamlog connect status|offsets|pause|resume|restart|stop|reset|delete|resend`: manage connectors.
 
-The commands use `cluster.connectors` on a read-only cluster, so they also work next to a program that has the
+Most commands use `cluster.connectors` on a read-only cluster, so they also work next to a program that has the
 directory open exclusively.
 """
 
@@ -39,6 +39,14 @@ VERBS: Final = {
         "Use `streamlog connect restart` to start it again.",
     ),
 }
+REMOVALS: Final = {
+    "reset": ("make a connector copy everything again", "reset; its next run copies everything again"),
+    "delete": ("delete a connector's offsets and replication slot", "deleted"),
+}
+"""The help and the result of each command that discards offsets."""
+REMOVAL: Final = """\
+The connector must not be running. The records that it has copied remain in the topic or target.
+For change data capture, this drops the replication slot and the connector's publications."""
 RESEND: Final = """\
 Each record is sent once to its original topic, as it was before it failed.
 This also works while another process is running connectors on the directory."""
@@ -91,6 +99,17 @@ def add_parsers(commands: Commands) -> None:
             commands, f"connect {verb}", partial(run_verb, verb=verb), help, description, listed=False
         )
         parser.add_argument("name", metavar="NAME", help=NAME)
+    for verb, (help, _) in REMOVALS.items():
+        parser = add_command(
+            commands, f"connect {verb}", partial(run_removal, verb=verb), help, REMOVAL, listed=False
+        )
+        parser.add_argument("name", metavar="NAME", help=NAME)
+        parser.add_argument(
+            "--url",
+            help="the database that has the replication slot, or '' to leave the slot alone (default: the URL of "
+            "the last run, with the password from PGPASSWORD or ~/.pgpass)",
+        )
+        add_kafka_config(parser)
 
 
 def run_status(arguments: argparse.Namespace, terminal: Terminal) -> int:
@@ -121,7 +140,8 @@ def run_offsets(arguments: argparse.Namespace, terminal: Terminal) -> int:
         terminal.document(offsets)
     else:
         for key, position in offsets.items():
-            terminal.line(f"{key}  {msgspec.json.encode(position).decode()}")
+            if not key.startswith("seen "):  # digests of rows, which only --json shows
+                terminal.line(f"{key}  {msgspec.json.encode(position).decode()}")
     return 0
 
 
@@ -147,6 +167,21 @@ def run_verb(arguments: argparse.Namespace, terminal: Terminal, verb: str) -> in
         for connector in found:
             error = f", {connector.error}" if connector.error else ""
             terminal.line(f"{connector.name}: {connector.state or 'will resume on its next run'}{error}")
+    return 0
+
+
+def run_removal(arguments: argparse.Namespace, terminal: Terminal, verb: str) -> int:
+    with writing(arguments) as cluster:
+        known = {connector.name: connector for connector in cluster.connectors.status()}
+        name = _resolve_name(arguments, list(known))
+        getattr(cluster.connectors, verb)(name, url=arguments.url)
+    slot = None if arguments.url == "" else known[name].details.get("slot")
+    if terminal.json:
+        terminal.document({"name": name, "dropped_slot": slot})
+    else:
+        terminal.line(
+            f"{name}: {REMOVALS[verb][1]}" + (f"; dropped the replication slot {slot}" if slot else "")
+        )
     return 0
 
 

@@ -36,6 +36,7 @@ from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.topic import Topic
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import plural
+from streamlog.files.binary_files import implied_format
 
 if TYPE_CHECKING:
     from streamlog.files.csv_options import CsvOptions
@@ -129,8 +130,10 @@ def add_parser(commands: Commands) -> None:
 def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     """Produce all input, stopping at the first line that fails."""
     reject_internal(arguments.topic)
-    maker, options = _record_maker(arguments), _csv_options(arguments)
     is_raw = arguments.raw or arguments.key_file or arguments.whole_file
+    if arguments.format == "value" and not is_raw:
+        arguments.format = implied_format(arguments.files, arguments.items) or "value"
+    maker, options = _record_maker(arguments), _csv_options(arguments)
     report = _Report(terminal)
     sources = [LineSource(name, is_raw=is_raw, report=report) for name in arguments.files or [STDIN]]
     sizes = [source.size_bytes() for source in sources]
@@ -192,6 +195,8 @@ def _csv_options(arguments: argparse.Namespace) -> CsvOptions:
     options = file_options(arguments)
     if options.pop("envelopes", None) is not None and arguments.format != "json":
         raise UsageError("--no-envelopes requires --format json")
+    if options.pop("items", None) is not None and arguments.format != "json":
+        raise UsageError("--items requires --format json")
     try:
         return csv_options(arguments.format, **options)
     except ConfigError as error:
@@ -199,8 +204,8 @@ def _csv_options(arguments: argparse.Namespace) -> CsvOptions:
 
 
 def _record_maker(arguments: argparse.Namespace) -> RecordMaker:
-    if arguments.format == "csv" and (arguments.key_regex is not None or arguments.key_file):
-        raise UsageError("--key-regex and --key-file cannot be used with --format csv")
+    if arguments.format in ("csv", "parquet") and (arguments.key_regex is not None or arguments.key_file):
+        raise UsageError(f"--key-regex and --key-file cannot be used with --format {arguments.format}")
     if arguments.format != "value" and (arguments.key_regex is not None or arguments.key_file):
         raise UsageError(
             f"--key-regex and --key-file cannot be used with --format {arguments.format}, which reads keys "

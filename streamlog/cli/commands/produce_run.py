@@ -111,7 +111,9 @@ class Production:
             if self._arguments.whole_file:
                 yield from self._whole_file(source, chunks)
             else:
-                yield from self._rows(source, chunks) if self._maker.is_csv else self._lines(source, chunks)
+                yield from self._rows(source, chunks) if self._maker.has_rows else self._lines(source, chunks)
+        except UnsupportedOperationError as error:
+            raise CommandError(f"{source.title} {error}. {self._describe_written()}") from error
         except CommandError as error:
             raise CommandError(f"{error}. {self._describe_written()}") from error
 
@@ -126,21 +128,24 @@ class Production:
             yield Entries([None], [bytes(content)], is_unterminated=True)
 
     def _rows(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
-        from streamlog.cli.records.csv_input import csv_entries
+        from streamlog.cli.records.row_input import csv_entries, parquet_entries
 
-        runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
+        if self._arguments.format == "parquet":
+            runs = parquet_entries(source, chunks, self._interrupts)
+        else:
+            runs = csv_entries(source, chunks, self._csv_options, self._interrupts, self._terminal.warn)
         for entries, headers in runs:
             self._maker.row_headers = headers
             self.bytes += sum(map(len, entries.contents))
             yield entries
 
     def _lines(self, source: LineSource, chunks: Iterator[bytes]) -> Iterator[Entries]:
-        documents = Documents() if self._maker.is_json else None
+        documents = Documents(self._arguments.items) if self._maker.is_json else None
         number = 1
 
         def fits(start: bytes, size_bytes: int) -> bool:
             """A JSON array may be longer than the limit, because each element becomes a record."""
-            if size_bytes <= self._line_bytes_max:
+            if size_bytes <= self._line_bytes_max or self._arguments.items is not None:
                 return True
             return documents is not None and [*documents.unfinished[:1], start][0].lstrip().startswith(b"[")
 

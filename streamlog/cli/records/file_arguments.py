@@ -48,6 +48,11 @@ def add_file_arguments(parser: argparse.ArgumentParser) -> None:
         "--encoding", metavar="NAME", help="CSV: the encoding of files that are not UTF-8 (default cp1252)"
     )
     parser.add_argument(
+        "--items",
+        metavar="PATH",
+        help="JSON: read the elements of the array at this path in each document, such as data or result.rows",
+    )
+    parser.add_argument(
         "--no-envelopes",
         action="store_true",
         help="JSON: store each document whole, even if it has only record fields such as timestamp and value",
@@ -56,7 +61,7 @@ def add_file_arguments(parser: argparse.ArgumentParser) -> None:
 
 def file_options(arguments: argparse.Namespace) -> dict[str, Any]:
     """Return the flags that were given, as keyword arguments of `streamlog.connectors.files`."""
-    options = {name: getattr(arguments, name) for name in _CSV_OPTIONS}
+    options = {name: getattr(arguments, name) for name in (*_CSV_OPTIONS, "items")}
     options["header"] = arguments.header_row and arguments.header_row == "yes"
     options["types"] = arguments.types and dict(arguments.types)
     options["envelopes"] = False if arguments.no_envelopes else None

@@ -30,7 +30,7 @@ from streamlog.record import Record
 
 NULL: Final = b"null"
 CONSUME_FORMATS: Final = ("value", "json", "key-value", "key", "raw", "full")
-PRODUCE_FORMATS: Final = ("value", "json", "key-value", "csv")
+PRODUCE_FORMATS: Final = ("value", "json", "key-value", "csv", "parquet")
 
 _encode_json = msgspec.json.Encoder().encode
 

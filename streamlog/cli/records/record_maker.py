@@ -15,6 +15,7 @@ from streamlog.cli.records.schema_input import Encode
 from streamlog.files.documents import Entries
 from streamlog.files.json_records import BadLine, DecodedRecord, local_time_note, parse_json, resembles_record
 from streamlog.record import Headers, Record
+from streamlog.values.branches import without_tags
 
 Pair = tuple[bytes | None, bytes | None]
 _FRAME_BYTES: Final = 5
@@ -27,11 +28,11 @@ class RecordMaker:
 
     def __init__(self, arguments: argparse.Namespace) -> None:
         self.is_json = arguments.format == "json"
-        self.is_csv = arguments.format == "csv"
+        self.has_rows = arguments.format in ("csv", "parquet")
         self.key = None if arguments.key is None else os.fsencode(arguments.key)
         self.headers: Headers = tuple((name, os.fsencode(value)) for name, value in arguments.header)
         self.row_headers: Headers = ()
-        """The column types header of the current CSV rows."""
+        """The column types header of the current rows."""
         self.envelope_warning: str | None = None
         """Set if JSON documents were treated as records but look like data."""
         self.keyless = 0
@@ -49,7 +50,7 @@ class RecordMaker:
         """The number of keys and values from `consume` that were written as JSON instead of as registered data."""
         self.time_note: str | None = None
         """The instant that was used for the first timestamp without a zone."""
-        self._envelopes = not arguments.no_envelopes
+        self._envelopes = not arguments.no_envelopes and arguments.items is None
         self._separator = os.fsencode(arguments.separator) if arguments.format == "key-value" else b""
         self._pattern = None if arguments.key_regex is None else KeyPattern(arguments.key_regex)
         self._null = None if arguments.null is None else os.fsencode(arguments.null)
@@ -58,7 +59,7 @@ class RecordMaker:
     @property
     def makes_pairs(self) -> bool:
         """Whether records have only a key and a value, so that they can be sent as pairs, which is faster."""
-        return not self.is_json and not self.is_csv and self._partition < 0 and not self.headers
+        return not self.is_json and not self.has_rows and self._partition < 0 and not self.headers
 
     def without_blank_lines(self, entries: Entries) -> Entries:
         """Drop blank lines in the key-value format, where they are not valid records."""
@@ -113,7 +114,8 @@ class RecordMaker:
         kept = set()
         for part, encode in (("key", self.encode_key), ("value", self.encode_value)):
             data, text, made = (getattr(version, part) for version in (stored, given, record))
-            is_same = text == getattr(decoded, part)
+            expected = getattr(decoded, part)
+            is_same = text == expected or (expected != data and text == without_tags(expected))
             if is_same and (
                 made == text
                 if encode is None
@@ -145,7 +147,7 @@ class RecordMaker:
                 'its "key" is missing or null; use --key to set a default key'
                 if self.is_json
                 else "set one with --key"
-                if self.is_csv
+                if self.has_rows
                 else "set one with --key-regex, --key, --key-file or --format key-value"
             )
             raise BadLine(f"{_NO_KEY}: {remedy}")

@@ -108,6 +108,28 @@ class Connectors(Protocol):
             IllegalStateError: No worker has the connector.
         """
 
+    def reset(self, name: str, *, url: str | None = None) -> None:
+        """Make a connector copy everything again on its next run. What it has copied so far remains.
+
+        Args:
+            name: A connector that is not running.
+            url: For change data capture, the database whose replication slot is dropped. Defaults to the URL
+                of the last run, without its password. An empty string leaves the slot alone.
+
+        Raises:
+            ConfigError: There is no such connector.
+            IllegalStateError: The connector is running.
+            ConnectorError: The slot could not be dropped. Nothing has changed.
+            ReadOnlyError: The cluster is read-only.
+        """
+
+    def delete(self, name: str, *, url: str | None = None) -> None:
+        """Remove a connector's offsets, paused state and replication slot. Its topics and its target remain.
+
+        A sink that stores positions in its target resumes from them if it is added again. The arguments and
+        errors are those of `reset`.
+        """
+
 
 class HasConnectors:
     """The `connectors` property of `Cluster`."""

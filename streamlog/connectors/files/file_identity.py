@@ -110,6 +110,16 @@ class Log(msgspec.Struct, omit_defaults=True, rename=lambda name: name.removepre
         """The checksum of all that was read, if it is known."""
         return self.checksum.crc if self.checksum.size == self.last_mark.position else None
 
+    @property
+    def progress(self) -> tuple[int, int, int]:
+        """The bytes and Parquet rows that have been read, and a checksum that distinguishes other content."""
+        return self.last_mark.position, self.parser.get("rows", 0), self.checksum.crc
+
+    @property
+    def lineage(self) -> tuple[object, ...]:
+        """An identity that a log keeps when it grows, moves or is adopted by another connector."""
+        return os.path.basename(self.name or self.path), *self.written[:1]
+
     def set_head(self, content: bytes) -> None:
         """Set `head` and `line_sums` from the log's first bytes, if there are any."""
         size = min(len(content), HEAD_BYTES)
@@ -422,9 +432,15 @@ class Logs:
         """Return whether rotation copied a log to this file before the last lines were read from the original.
 
         Only some of the content can be compared. But unlike an earlier or a later log with the same first
-        lines, such a copy was written while the log was growing.
+        lines, such a copy was written while the log was growing. A log that was read only once has no such period,
+        so it needs a full head instead.
         """
-        if log.line_sums is None or not log.written[0] <= file.modified_ns <= log.written[1]:
+        if log.line_sums is None:
+            return False
+        is_read_once = log.written[0] == log.written[1] and log.copied is None and log.path == log.name
+        if not log.written[0] <= file.modified_ns <= log.written[1] and not (
+            is_read_once and not log.is_gone and len(head) == log.head.size == HEAD_BYTES
+        ):
             return False
         lines = _line_checksums(head[: log.head.size])
         if not _is_rotation_of(file.path, log) or not log.line_sums.startswith(lines):

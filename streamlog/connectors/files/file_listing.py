@@ -50,7 +50,9 @@ class Listing:
         patterns: For each directory, the patterns of the names that would match in it.
     """
 
-    def __init__(self, paths: list[str]) -> None:
+    def __init__(self, paths: list[str], hidden: str = ".") -> None:
+        """Scan `paths`. In directories, names that begin with a character of `hidden` are left out."""
+        self._hidden = hidden
         self.unreadable: dict[str, str] = {}
         self.linked_directories: list[str] = []
         self.unmatched: list[str] = []
@@ -115,11 +117,11 @@ class Listing:
                 self.unreadable[error.filename] = reason_of(error)
 
         for directory, directories, names in os.walk(top, onerror=report):
-            directories[:] = [name for name in directories if name[0] != "."]
+            directories[:] = [name for name in directories if name[0] not in self._hidden]
             paths = (joined(directory, name) for name in directories)
             self.linked_directories += filter(os.path.islink, paths)
             for name in sorted(names):
-                if name[0] != ".":
+                if name[0] not in self._hidden:
                     self._add(joined(directory, name))
 
     def _check_parents(self, pattern: str) -> None:

@@ -66,11 +66,12 @@ def lines_from(first_line: re.Pattern[bytes]) -> Split:
     return split
 
 
-def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Split:
+def json_documents(warn: Callable[[str], object], envelopes: bool = True, items: str | None = None) -> Split:
     """Return a splitter for JSON documents and array elements.
 
     Invalid JSON becomes a record value unchanged. `warn` is called once per file for that, and once for
-    objects that were read as whole records but look like data; see `parse_json` for `envelopes`.
+    objects that were read as whole records but look like data; see `parse_json` for `envelopes`, and
+    `Documents` for `items`.
     """
     warned: set[tuple[str, Headers]] = set()
 
@@ -84,7 +85,7 @@ def json_documents(warn: Callable[[str], object], envelopes: bool = True) -> Spl
     ) -> tuple[list[Record], int]:
         whole, size = split_lines(content, takes_line)
         left = content[size:]
-        splitter = Documents()
+        splitter = Documents(items)
         contents = splitter.take(Entries(range(len(whole)), whole)).contents
         size -= sum(len(line) + 1 for line in splitter.unfinished)
         if takes_line:

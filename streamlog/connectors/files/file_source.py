@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 
 from streamlog import pitfalls
 from streamlog.connectors.files.csv_records import FINISHED_MS, CsvRecords
+from streamlog.connectors.files.earlier_reads import EarlierReads
 from streamlog.connectors.files.file_content import CHUNK_BYTES, is_prefix, open_listed
 from streamlog.connectors.files.file_identity import Log, Logs
 from streamlog.connectors.files.file_listing import ListedFile, Listing, reading_order, reason_of
@@ -37,20 +38,26 @@ from streamlog.connectors.files.file_records import (
     rows,
 )
 from streamlog.connectors.files.file_reports import SKIPPED_FIELD, Reports, warn_of_content
+from streamlog.connectors.files.parquet_reader import RowSegment, parquet_segments
 from streamlog.connectors.files.pattern_records import PatternRecords, compile_pattern
 from streamlog.connectors.files.rotated_files import RotatedFiles
+from streamlog.connectors.files.row_keys import keyed
 from streamlog.connectors.running.source_connector import Batch
+from streamlog.connectors.running.source_part import TABLE_TOPIC
 from streamlog.errors import ConfigError, StreamlogError
 from streamlog.files import FilePath, line_ending_warning, local_path
-from streamlog.files.binary_files import NUL_WARNING
+from streamlog.files.binary_files import NUL_WARNING, implied_format
 from streamlog.files.csv_cells import SPREADSHEETS
 from streamlog.files.csv_options import CsvOptions, csv_options
+from streamlog.files.parquet_rows import arrow
 from streamlog.record import Record
 from streamlog.runtime.clock import SystemClock
 
 QUIET_MS: Final = 2_000
 """A multiline record is considered complete once its file has not grown for this long."""
 BATCH_FILES_MAX: Final = 1_000
+LAKE_HIDDEN: Final = "._"
+"""In a directory of Parquet files, names such as `_SUCCESS` and `_positions` are not data."""
 _CSV: Final = re.compile(r"\.(csv|tsv)(\.[^/]*)?$", re.IGNORECASE)
 
 
@@ -70,6 +77,8 @@ def files(
     date_order: str | None = None,
     types: Mapping[str, str] | None = None,
     envelopes: bool = True,
+    items: str | None = None,
+    key: str | Sequence[str] | None = None,
 ) -> FileSource:
     """Create a source that tails files.
 
@@ -84,8 +93,9 @@ def files(
             line that matches becomes a JSON object with one field per group. Their types are inferred as for
             CSV, and `types`, `decimal` and `date_order` apply. Other lines are copied unchanged.
         format: `"json"` reads single-line or multiline documents and array elements, as `streamlog produce
-            --format json` does. `"csv"` reads rows as JSON objects keyed by the header. By default each line
-            is a record.
+            --format json` does. `"csv"` reads rows as JSON objects keyed by the header. `"parquet"` reads
+            rows with their types, and is the default if all files are named `.parquet`. Otherwise each line is
+            a record by default.
         complete: Whether to accept a last line without a newline. Do not use this for files that are still
             being written.
         encoding: The encoding of CSV files that are not UTF-8 and have no byte order mark. Defaults to
@@ -101,12 +111,24 @@ def files(
             matches all other columns. By default the types are inferred.
         envelopes: Whether a JSON object that has only record fields, such as `timestamp` and `value`,
             describes a record. If false, every document is stored whole as the value.
+        items: The path of an array in each JSON document, such as `"data"` or `"result.rows"`. Each element
+            becomes a record's value. This implies `format="json"`.
+        key: The column, or list of columns, that becomes the record key. It requires a format or a pattern.
 
     Raises:
         ConfigError: An option is invalid or conflicts with another, or a CSV path names a spreadsheet.
     """
-    if format not in (None, "json", "csv") or (format and (first_line or pattern)):
-        allowed = "'json', 'csv'; first_line and pattern require that no format is set"
+    listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
+    names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
+    if format is None:
+        found = [file.path for file in Listing(names, LAKE_HIDDEN).files]
+        format = implied_format(found or names, items)
+    if items is not None and (format != "json" or not isinstance(items, str)):
+        raise ConfigError(f"items={items!r}: expected a path, and JSON files", option="items", value=items)
+    if format == "parquet":
+        arrow()
+    if format not in (None, "json", "csv", "parquet") or (format and (first_line or pattern)):
+        allowed = "'json', 'csv', 'parquet'; first_line and pattern require that no format is set"
         raise ConfigError(
             f"format={format!r}; allowed: {allowed}", option="format", value=format, allowed=allowed
         )
@@ -123,8 +145,6 @@ def files(
     csv = csv_options(
         "csv" if groups else format, **layout, decimal=decimal, date_order=date_order, types=types
     )
-    listed = [paths] if isinstance(paths, (str, os.PathLike)) else list(paths)
-    names = [os.path.expanduser(local_path(path, "paths")) for path in listed]
     for name in names:
         if format == "csv" and name.lower().endswith(SPREADSHEETS):
             message = f"{name}: spreadsheet files cannot be read; save it as CSV"
@@ -137,7 +157,23 @@ def files(
             option="first_line",
             value=first_line,
         ) from error
-    return FileSource(names, FileOptions(format, complete, start, groups, csv, envelopes))
+    keys = _key_columns(key, has_columns=bool(format or pattern))
+    envelopes = envelopes and items is None
+    return FileSource(names, FileOptions(format, complete, start, groups, csv, envelopes, items, keys))
+
+
+def _key_columns(key: object, has_columns: bool) -> tuple[str, ...]:
+    if key is None:
+        return ()
+    columns: tuple[Any, ...] = tuple(key) if isinstance(key, (list, tuple)) else (key,)
+    if not columns or not all(isinstance(name, str) and name for name in columns):
+        raise ConfigError(f"key={key!r:.80}: expected a column name or a list of them", option="key")
+    if not has_columns:
+        message = (
+            f"key={key!r}: plain lines have no columns; set a format, such as --format csv, or a pattern"
+        )
+        raise ConfigError(message, option="key")
+    return columns
 
 
 class FileOptions(NamedTuple):
@@ -149,6 +185,14 @@ class FileOptions(NamedTuple):
     pattern: re.Pattern[str] | None
     csv: CsvOptions
     envelopes: bool
+    items: str | None
+    key: tuple[str, ...]
+
+    @property
+    def parsing(self) -> str:
+        """A description of the options that decide what a record is."""
+        given = {"format": self.format, "items": self.items, "key": ",".join(self.key)}
+        return " ".join(f"{name}={value}" for name, value in given.items() if value) or "no format"
 
 
 class FileSource:
@@ -156,11 +200,17 @@ class FileSource:
 
     Attributes:
         unfinished: The files that ended in an incomplete record when they were last read.
+        earlier_reads: Set by the worker, so that files which the topic already has are not copied again.
+        topic_config: The options for a new topic. Rows of a table do not expire, unlike log lines.
     """
 
     def __init__(self, paths: list[str], options: FileOptions) -> None:
         self.unfinished: set[str] = set()
+        self.earlier_reads: EarlierReads | None = None
+        has_rows = options.format in ("csv", "parquet") or options.items or (options.format and options.key)
+        self.topic_config = TABLE_TOPIC if has_rows else None
         self._paths = paths
+        self._hidden = LAKE_HIDDEN if options.format == "parquet" else "."
         self._options = options
         self._clock = SystemClock()
         self._reports = Reports()
@@ -176,7 +226,7 @@ class FileSource:
         """The logs that the previous scan did not find."""
         self._idle: set[str] = set()
         """The missing logs that were seen to have stopped growing, so that their deletion loses nothing."""
-        self._segments: list[Segment] = []
+        self._segments: list[Segment | RowSegment] = []
         """The current batch."""
 
     @property
@@ -206,6 +256,9 @@ class FileSource:
 
     def __call__(self, position: Mapping[str, Any] | None) -> Iterator[Batch]:
         """Yield batches indefinitely, resuming after `position`."""
+        if self.earlier_reads is not None:
+            listing = Listing(self._paths, self._hidden)
+            position = self.earlier_reads.resume(position or {}, listing, self._options.parsing)
         self._logs = Logs(position or {})
         self._done, self._copies, self._segments, self._missing = {}, {}, [], set()
         try:
@@ -222,7 +275,7 @@ class FileSource:
             self._reports.flush()
 
     def _scan(self) -> Listing:
-        listing = Listing(self._paths)
+        listing = Listing(self._paths, self._hidden)
         rotated = self._rotated_files.scan(listing, self._logs, self._done, self._clock.wall_ms())
         self._files = {file.path: file for file in sorted([*listing.files, *rotated], key=reading_order)}
         paths = self._files.keys()
@@ -378,7 +431,7 @@ class FileSource:
     def _age_ms(self, time_ns: int) -> int:
         return self._clock.wall_ms() - time_ns // 1_000_000
 
-    def _read(self, file: ListedFile) -> Iterator[Segment]:
+    def _read(self, file: ListedFile) -> Iterator[Segment | RowSegment]:
         """Yield a file's records after the position of its log."""
         path, options = file.path, self._options
         self.unfinished.discard(path)
@@ -390,12 +443,19 @@ class FileSource:
             if original is None or self._logs.is_copy(file):
                 self._done[path] = file
             return
+        if options.format == "parquet":
+            yield from parquet_segments(file, self._logs, number, options.key)
+            self._reports.clear_file(path)
+            self._done[path] = file
+            return
         is_quiet, is_finished = self._is_older(file, QUIET_MS), self._is_older(file, FINISHED_MS)
         log = self._logs[number]
         has_moved = log.name != path
         # A writer may complete its line just after the rename, which sets only the status change time.
         is_closed = has_moved and is_finished and self._age_ms(os.stat(path).st_ctime_ns) >= FINISHED_MS
         split = self._splitter(file, log, is_finished)
+        if options.key:
+            split = keyed(split, options.key, path, log)
         bytes_max = DOCUMENT_BYTES_MAX if options.format == "json" else LINE_BYTES_MAX
         rules = Rules(
             split, bytes_max, options.complete or is_closed, is_quiet, skips_holes=options.format != "csv"
@@ -427,7 +487,7 @@ class FileSource:
     def _splitter(self, file: ListedFile, log: Log, is_finished: bool) -> Split:
         options, warn = self._options, partial(warn_of_content, file.path)
         if options.format == "json":
-            return json_documents(warn, options.envelopes)
+            return json_documents(warn, options.envelopes, options.items)
         if options.format == "csv":
             records = CsvRecords(log.parser, options.csv, warn, is_finished)
             if log.last_mark.position and "layout" not in log.parser:  # it was read as plain lines so far

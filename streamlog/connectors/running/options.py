@@ -35,6 +35,8 @@ class Options(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum backoff between attempts. The backoff starts at 300 ms and doubles each time."""
     max_poll_records: int | None = None
     """The maximum number of records passed to a sink in one call. `None` uses the sink's default."""
+    parse_logs: bool = False
+    """Whether a sink receives log lines as JSON objects with SQL's columns. `transform` sees these objects."""
 
     tasks_max: int = 1
     """The number of threads that read a partitioned source, across all workers."""
@@ -55,6 +57,8 @@ def parsed(name: str, given: dict[str, Any]) -> Options:
         value = getattr(options, option)
         if value is not None and not callable(value):
             raise _invalid(name, option, value, "expected a function that takes a record")
+    if not isinstance(options.parse_logs, bool):
+        raise _invalid(name, "parse_logs", options.parse_logs, "expected true or false")
     if options.errors_tolerance not in (None, "none", "all"):
         raise _invalid(name, "errors_tolerance", options.errors_tolerance, "expected 'none' or 'all'")
     for option, least in (

@@ -10,7 +10,9 @@ from __future__ import annotations
 
 import os
 import re
+from collections import Counter
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from hashlib import blake2b
 from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -27,18 +29,20 @@ from streamlog.connectors.files.parquet_sink import parquet
 from streamlog.connectors.mirror.mirror_connector import mirror
 from streamlog.connectors.running.options import Options
 from streamlog.connectors.running.positions import copy_position, stored_positions
+from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.connectors.servers.http_source import http
 from streamlog.connectors.servers.search_sink import search
 from streamlog.connectors.servers.webhook_sink import webhook
 from streamlog.connectors.worker import Worker
-from streamlog.errors import ConfigError
-from streamlog.errors.redacting import without_passwords
+from streamlog.errors import ConfigError, ConnectorError
+from streamlog.errors.redacting import describe_error, without_passwords
 from streamlog.errors.wording import closest
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
 
 TOPIC: Final = "topic:"
+_SQLITE: Final = "sqlite:///"
 _BOOLEANS: Final = {
     **dict.fromkeys(("true", "yes", "on", "1"), True),
     **dict.fromkeys(("false", "no", "off", "0", ""), False),
@@ -132,7 +136,13 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
     A shorter name lacks a digest, so several endpoints may have shared it. It is kept for file sources and for
     sinks that store their own positions, because those positions identify the endpoint. Any other connector
     copies the position to its unique name, so that its progress does not make the others skip data.
+
+    A local target or SQLite database also keeps the name that it had under another path.
     """
+    if (
+        earlier := _name_in_target(cluster, source, target) or _name_of_spelling(cluster, source, target)
+    ) is not None:
+        return earlier
     name, short = name_for(source, target), _short_name([_named(source), _named(target)])
     if name == short:
         return name
@@ -156,6 +166,43 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         message = f"it resumes from the position of {short!r}, which may have had another URL"
         pitfalls.warn("position-adopted", f"connector {name!r}", message, count=0)
     return name
+
+
+def _name_in_target(cluster: Cluster, source: str, target: str) -> str | None:
+    """Return the generated name under which a local target stores its furthest position in the topic."""
+    topic, path = topic_of(source), os.path.expanduser(target.removeprefix(_SQLITE))
+    if topic is None or not os.path.exists(path):
+        return None
+    suffix = r"sqlite-\S*-[0-9a-f]{8}" if target.startswith(_SQLITE) else r"\S+"
+    place = re.compile(rf"({re.escape(_short_name([topic]))}-to-{suffix}) (\S+)-\d+ (\S+)")
+    name = name_for(source, target)
+    with closing(_factory(target, is_source=False)(target)) as sink:
+        try:
+            stored = sink.positions()
+        except Exception as error:
+            if f"connect-{name}" in cluster.groups:
+                return None  # the connector retries, or reports the error
+            raise ConnectorError(f"cannot write to {target}: {describe_error(error)}") from error
+    topics = {one for one in cluster.topics if f"{one}.".startswith(f"{topic}.")}  # as with --all-tables
+    progress: Counter[str] = Counter()
+    for position in current_positions(stored).values():
+        found = place.fullmatch(position.place)
+        if found and found[2] in topics and cluster.topic(found[2]).topic_id == found[3]:
+            progress[found[1]] += position.offset
+    return name if name in progress else max(progress, key=progress.__getitem__, default=None)
+
+
+def _name_of_spelling(cluster: Cluster, source: str, target: str) -> str | None:
+    """Return the name under which a SQLite database has been read, with its relative or absolute path."""
+    if not source.startswith(_SQLITE):
+        return None
+    path = source.removeprefix(_SQLITE)
+    relative = os.path.abspath(path).removeprefix(os.path.join(os.getcwd(), ""))
+    known = {
+        place.partition("/")[0] for place, topic in stored_positions(cluster) if topic == topic_of(target)
+    }
+    paths = path, relative, f"./{relative}", os.path.abspath(path)
+    return next((name for one in paths if (name := name_for(_SQLITE + one, target)) in known), None)
 
 
 def _short_name(places: list[str]) -> str:

@@ -33,6 +33,21 @@ PITFALLS: tuple[Pitfall, ...] = (
         "If it is separate data, copy it with another connector.",
     ),
     Pitfall(
+        "file-copied-twice",
+        "Two connectors copy the same file to one topic, which receives its records twice.",
+        "Use one connector for these files, and keep its name when you change its paths.",
+    ),
+    Pitfall(
+        "file-options-changed",
+        "A file source has another `format`, `items` or `key` than before, but does not read copied data again.",
+        "To apply the options to all data, copy the files to a new topic, or delete this topic first.",
+    ),
+    Pitfall(
+        "log-not-parsed",
+        "A sink has `parse_logs`, but the layout of its topic's lines or the order in their dates is unknown.",
+        "Load the files with `--pattern`, and with `--date-order` if the dates need it.",
+    ),
+    Pitfall(
         "log-lines-lost",
         "A log file was deleted or replaced, and the file source found no rotated file with its last lines.",
         "Rotate logs by renaming them, and keep rotated files until the source has read them.",

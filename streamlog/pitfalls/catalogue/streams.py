@@ -70,7 +70,7 @@ PITFALLS: tuple[Pitfall, ...] = (
         "table-records-without-keys",
         "A table ignores the records of its topic that have no key.",
         "Write them with keys, or read the topic as a stream and key it with `rekey(col.id).to_table()`, or in "
-        "SQL with `GROUP BY id` and `LATEST_BY_OFFSET`.",
+        "SQL with `GROUP BY id` and `LATEST_BY_OFFSET`. Import files with `streamlog connect --key COLUMN`.",
     ),
     Pitfall(
         "records-without-keys",

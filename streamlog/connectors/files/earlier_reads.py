@@ -1,0 +1,194 @@
+"""Recognize the files that a topic has already received under another path or from another connector.
+
+    connect sales/january.csv rows, then sales/ rows      the second connector adopts the log of january.csv
+    cp -r project copy                                    each log moves along with the data directory
+
+This happens when a source starts. A position records where it was written, so that its paths can be translated.
+Content must still confirm each match. Two connectors that the user has named stay independent, with a warning.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final
+
+import msgspec
+
+from streamlog import pitfalls
+from streamlog.client.cluster.internals import backend_of, is_shared
+from streamlog.connectors.files.file_identity import Log, holds
+from streamlog.connectors.files.file_listing import ListedFile, Listing, joined
+from streamlog.connectors.running.positions import Position, stored_positions
+from streamlog.connectors.running.standby import runner_of
+from streamlog.errors import StreamlogError
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
+ORIGIN_FIELD: Final = "streamlog.origin"
+
+
+class Origin(msgspec.Struct, frozen=True):
+    """The circumstances in which a position was written."""
+
+    cwd: str
+    store: tuple[str, int] | None
+    """The path and inode of the data directory, if the cluster has one."""
+    is_filtered: bool
+    """Whether a predicate or transform applied, so that the topic may lack some of what was read."""
+    parsing: str
+    """The options that decide what a record is."""
+
+
+def logs_in(position: Position) -> dict[str, Log]:
+    """Return the logs of a position by number. Other kinds of source have none."""
+    return {
+        number: Log.from_stored(stored)
+        for number, stored in position.items()
+        if number.isdecimal() and isinstance(stored, dict) and stored.keys() >= {"path", "inode", "marks"}
+    }
+
+
+def shared_logs(position: Position, other: Position) -> list[str]:
+    """Return the numbers of the logs in `other` that it has adopted from `position`, or the reverse."""
+    lineages = {log.lineage for log in logs_in(position).values()}
+    return [number for number, log in logs_in(other).items() if log.lineage in lineages]
+
+
+def shares_logs(name: str, other: str, topic: str) -> bool:
+    """Return whether two connectors adopt each other's logs, because `connect` has generated a name."""
+    generated = "-to-" + re.escape(re.sub("-+", "-", topic).strip("-")) + "(-[0-9a-f]{8})?$"
+    return any(re.search(generated, one) for one in (name, other))
+
+
+class EarlierReads:
+    """The stored positions of the file sources of one topic, from the viewpoint of one of them."""
+
+    def __init__(self, cluster: Cluster, name: str, topic: str, is_filtered: bool) -> None:
+        self._cluster, self._name, self._topic, self._is_filtered = cluster, name, topic, is_filtered
+
+    def resume(self, position: Position, listing: Listing, parsing: str) -> dict[str, Any]:
+        """Return the source's position with current paths, and with the furthest log for each listed file."""
+        here = self._origin(parsing)
+        files, logs, origin = _Files(listing, here), logs_in(position), _origin_of(position, here)
+        has_moved = origin.store != here.store
+        changed = dict(files.translated(logs, origin, has_moved)) if origin != here else {}
+        logs |= changed
+        self._check_parsing(origin, here, changed.values())
+        names = {log.name or log.path for log in logs.values()}
+        numbers = {log.inode or log.lineage: number for number, log in logs.items()}
+        last = max(map(int, logs), default=0)
+        for other, log in self._other_logs(files, here, has_moved or not logs):
+            own = numbers.get(log.inode or log.lineage)
+            if not shares_logs(self._name, other, self._topic):
+                if own is None and files.hold(log):
+                    self._warn(f"connector {other!r} has already copied {log.path}")
+            elif own is not None:
+                if log.progress != logs[own].progress and files.rank(log) > files.rank(logs[own]):
+                    logs[own] = changed[own] = log
+            elif log.name not in names or files.hold(log):
+                last += 1
+                own = numbers[log.inode or log.lineage] = str(last)
+                logs[own] = changed[own] = log
+        stored = {number: log.stored() for number, log in changed.items()}
+        return {**position, **stored, ORIGIN_FIELD: msgspec.to_builtins(here)}
+
+    def _other_logs(self, files: _Files, here: Origin, is_first: bool) -> Iterator[tuple[str, Log]]:
+        """Yield the logs of other connectors that concern the listed files, each with its connector's name."""
+        for (name, topic), position in stored_positions(self._cluster).items():
+            origin = _origin_of(position, here)
+            if topic != self._topic or name == self._name or origin.is_filtered or self._is_filtered:
+                continue
+            logs = [log for _, log in files.translated(logs_in(position), origin, is_first)]
+            if logs and is_shared(self._cluster) and runner_of(self._cluster, name):
+                self._warn(f"connector {name!r} is running, and also copies new lines of {logs[0].path}")
+            if is_first and shares_logs(self._name, name, topic):
+                self._check_parsing(origin, here, logs)
+            yield from ((name, log) for log in logs if log.last_mark.position)
+
+    def _origin(self, parsing: str) -> Origin:
+        directory, store = backend_of(self._cluster).directory, None
+        if not directory.in_memory and os.path.isdir(directory.location):
+            store = os.path.realpath(directory.location), os.stat(directory.location).st_ino
+        try:
+            origin = Origin(os.getcwd(), store, self._is_filtered, parsing)
+            msgspec.json.encode(origin)
+        except (OSError, UnicodeError):  # the working directory was deleted, or a path is not UTF-8
+            return Origin("", None, self._is_filtered, parsing)
+        return origin
+
+    def _check_parsing(self, origin: Origin, here: Origin, logs: Iterable[Log]) -> None:
+        if origin.parsing != here.parsing and (paths := [log.path for log in logs if log.last_mark.position]):
+            message = (
+                f"{paths[0]} was copied with {origin.parsing}, so {here.parsing} applies only to new data"
+            )
+            pitfalls.warn("file-options-changed", f"connector {self._name!r}", message, count=0)
+
+    def _warn(self, problem: str) -> None:
+        pitfalls.warn(
+            "file-copied-twice", f"connector {self._name!r}", f"{problem} to {self._topic!r}", count=0
+        )
+
+
+def _origin_of(position: Position, default: Origin) -> Origin:
+    return msgspec.convert(position[ORIGIN_FIELD], Origin) if ORIGIN_FIELD in position else default
+
+
+class _Files:
+    """The listed files, indexed so that stored paths can be matched with them."""
+
+    def __init__(self, listing: Listing, here: Origin) -> None:
+        self._listing, self._here, self._real = listing, here, cache(os.path.realpath)
+        self._by_path = {file.path: file for file in listing.files}
+        self._by_inode = {file.inode: file for file in listing.files}
+        self._spellings = {self._real(path): path for path in map(os.path.dirname, self._by_path)}
+
+    def translated(self, logs: Mapping[str, Log], origin: Origin, rebinds: bool) -> Iterator[tuple[str, Log]]:
+        """Yield the logs of listed files and their rotated files, with paths as the listing spells them.
+
+        With `rebinds`, a file that has a log's path and content holds that log, although its inode differs.
+        """
+        for number, stored in logs.items():
+            if stored.is_gone:
+                continue
+            path, name = self._path(stored.path, origin), self._path(stored.name or stored.path, origin)
+            log = msgspec.structs.replace(stored, path=path, name=name)
+            if path in self._by_path or name in self._by_path:
+                file = self._by_path.get(path) or self._listing.other_file(path)
+                if file is not None:
+                    self._by_inode.setdefault(file.inode, file)
+                    if rebinds and file.inode != log.inode and not self.hold(log) and _holds(file, log):
+                        log.inode = file.inode
+                yield number, log
+            elif self.hold(log):  # it was renamed, or is listed through a link
+                log.path = log.name = self._by_inode[log.inode].path
+                yield number, log
+
+    def hold(self, log: Log) -> bool:
+        """Return whether the file in a log's inode still has its content."""
+        return log.inode in self._by_inode and _holds(self._by_inode[log.inode], log)
+
+    def rank(self, log: Log) -> tuple[bool, tuple[int, int, int]]:
+        """Order the logs of one inode, with the one to continue last."""
+        return self.hold(log), log.progress
+
+    def _path(self, stored: str, origin: Origin) -> str:
+        directory, name = os.path.split(os.path.join(origin.cwd, stored))
+        places = [self._real(directory)]
+        if origin.store and self._here.store and origin.store != self._here.store:
+            with suppress(ValueError):  # they are on different drives
+                relative = os.path.relpath(places[0], origin.store[0])
+                places.insert(0, self._real(os.path.join(self._here.store[0], relative)))
+        spellings = [self._spellings[place] for place in places if place in self._spellings]
+        return joined([*spellings, *filter(os.path.isdir, places), directory][0], name)
+
+
+def _holds(file: ListedFile, log: Log) -> bool:
+    try:
+        return holds(file, log)
+    except (OSError, StreamlogError):  # this is reported when the file is read
+        return False

@@ -1,0 +1,59 @@
+"""Read a Parquet file for the file source.
+
+The whole file identifies its log, so the log's position is the end of the file from the first batch on. The
+parser state counts the rows that have been read. A file that is written again is therefore a new log.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from itertools import chain
+from typing import NamedTuple
+
+from streamlog.connectors.files.file_content import CHUNK_BYTES, MARK_BYTES, checksum_of, head_of, open_listed
+from streamlog.connectors.files.file_identity import Logs
+from streamlog.connectors.files.file_listing import ListedFile
+from streamlog.connectors.files.row_keys import with_keys
+from streamlog.files.parquet_rows import ParquetRows, spooled
+from streamlog.record import Record
+
+
+class RowSegment(NamedTuple):
+    """Consecutive rows of a file, with the interface of `file_reader.Segment`."""
+
+    path: str
+    records: list[Record]
+    size: int
+    rows_before: int
+
+    def may_exceed(self, size: int) -> bool:
+        return self.size > size
+
+    def origin(self, record: Record) -> str:
+        index = next(index for index, other in enumerate(self.records) if other is record)
+        return f"{self.path}, row {self.rows_before + index + 1}"
+
+
+def parquet_segments(file: ListedFile, logs: Logs, number: str, key: Sequence[str]) -> Iterator[RowSegment]:
+    """Yield the rows that have not been read. The log is advanced before each segment."""
+    start = logs[number].parser.get("rows", 0)
+    with ExitStack() as stack:
+        conversions: list[str] = []  # they are reported by the first read
+        opened = stack.enter_context(open_listed(file, lambda _, done: conversions.append(done)))
+        chunks = chain([opened.read(1)], iter(partial(opened.read, CHUNK_BYTES), b""))
+        content = stack.enter_context(spooled(chunks)) if conversions else opened
+        size = content.seek(0, os.SEEK_END)
+        content.seek(max(0, size - MARK_BYTES))
+        tail = content.read()
+        rows = ParquetRows(content, file.path)
+        headers = (("file", os.fsencode(file.path)), *rows.headers)
+        for values in rows.batches(start):
+            records = with_keys([Record(value=value, headers=headers) for value in values], key, file.path)
+            if not start:
+                logs.advance(number, size, tail, head_of(file), checksum_of(file, size), file.modified_ns)
+            logs.edit(number).parser["rows"] = start + len(values)
+            yield RowSegment(file.path, records, sum(map(len, values)), start)
+            start += len(values)
