@@ -230,7 +230,8 @@ class TableDefinitions:
     def _best_types(self, target: Target, name: str, values: list[Any], may_be_text: bool) -> list[Any]:
         """Return the wider types that hold any of `values`: those that hold the most first, then the narrowest."""
         if name in target.keys and not self._database.alters_key_types:
-            return [sa.Text()] if may_be_text and not self._database.alters_types else []
+            keeps_spelling = isinstance(target.types[name], sa.Integer) and not self._database.alters_types
+            return [sa.Text()] if may_be_text and keeps_spelling else []
         if name in target.domains:
             return []  # another type would lose the constraints of a domain
         if getattr(target.types[name], "zerofill", False):  # it implies UNSIGNED

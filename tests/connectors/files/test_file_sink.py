@@ -13,9 +13,10 @@ import pytest
 import streamlog
 from streamlog import Record, connectors
 from streamlog.connectors.files.file_sink import FileSink
-from streamlog.connectors.files.output_file import OutputChangedError, OutputFile
+from streamlog.connectors.files.output_file import OutputChangedError
 from streamlog.errors import ConfigError, ConnectorError
 from tests.connectors.conftest import run_and_kill
+from tests.connectors.files.sink_writes import crash, write
 
 
 @pytest.fixture
@@ -94,27 +95,6 @@ def test_uncommitted_records_are_not_duplicated(export, tmp_path: Path) -> None:
     with (tmp_path / "a.jsonl").open("a") as file:
         file.write("2\n3")  # an interrupted write
     assert export("a.jsonl", b"2", b"3") == "1\n2\n3\n"
-
-
-def write(path: Path, first: int, *values: bytes) -> None:
-    """Write records from offset `first` with a new sink, as a restarted connector does."""
-    sink = connectors.file(path)
-    assert sink.positions().get("t", 0) == first
-    sink.write([Record(value=value) for value in values], {"t": first + len(values)})
-
-
-def crash(path: Path, first: int, *values: bytes) -> None:
-    """Append records, and fail before their position is committed."""
-    commit = OutputFile._commit
-
-    def fail(self, file, size, positions) -> None:
-        if positions.get("t", 0) > first:
-            raise ConnectionError("crashed")
-        commit(self, file, size, positions)
-
-    with pytest.MonkeyPatch.context() as patch, pytest.raises(ConnectionError):
-        patch.setattr(OutputFile, "_commit", fail)
-        write(path, first, *values)
 
 
 def append(path: Path, content: bytes) -> None:

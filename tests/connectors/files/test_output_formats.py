@@ -16,7 +16,7 @@ from streamlog.connectors.files import file_sink
 from streamlog.connectors.files.output_file import OutputChangedError
 from streamlog.connectors.files.stores import Folder
 from streamlog.errors import DamagedFileError
-from tests.connectors.files.test_file_sink import crash, write
+from tests.connectors.files.sink_writes import crash, write
 
 ROWS = [b'{"n":1,"s":"=1"}', b'{"n":2,"s":"a\\tb"}', b'{"n":3,"s":null}']
 TSV = b'n\ts\n1\t\'=1\n2\t"a\tb"\n3\t\n'
