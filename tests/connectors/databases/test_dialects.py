@@ -9,7 +9,7 @@ import pytest
 
 from streamlog.connectors import databases
 
-DIALECT_MODULES = {"dialects.py", "mysql.py", "postgresql.py", "sqlite.py"}
+DIALECT_MODULES = {"dialects.py", "mysql.py", "postgresql.py", "sqlite.py", "source_dialects.py"}
 NAMES = {
     *("mysql", "mariadb", "postgresql", "postgres", "sqlite", "psycopg", "pymysql"),
     *("MySql", "PostgreSql", "Sqlite", "is_mariadb", "is_psycopg", "driver", "drivername"),
