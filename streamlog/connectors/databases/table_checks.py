@@ -14,9 +14,12 @@ from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
 from streamlog.connectors.databases.tables import Target
+from streamlog.errors import ConnectorError
 
 KEYS_MAX: Final = 200
 """The number of keys in one query."""
+_UNCHECKABLE: Final = (ValueError, ConnectorError)
+"""The errors for an invalid key or a missing privilege. If they matter, the write reports them."""
 
 Key = tuple[Any, ...]
 
@@ -49,7 +52,7 @@ class ErasedColumns:
         if not keys or (target.equality.casts and not is_first):
             return
         filled = set()
-        with suppress(ValueError), self._database.transaction() as connection:  # the write reports a bad key
+        with suppress(*_UNCHECKABLE), self._database.transaction() as connection:
             conditions = [] if is_first else [_has_key(target, keys)]
             filled = {name for name in columns - known if target.has_values(connection, name, *conditions)}
         for entry in history() if filled else ():
@@ -88,7 +91,7 @@ def count_other_rows(database: Database, target: Target, keys: Sequence[Key]) ->
     if not target.keys or target.equality.casts or target.spellings or target.has_quoted_keys:
         return 0
     count = sa.select(sa.func.count()).select_from(target.table)
-    with suppress(ValueError), database.transaction() as connection:
+    with suppress(*_UNCHECKABLE), database.transaction() as connection:
         others: int = connection.scalar(count)
         for start in range(0, len(keys), KEYS_MAX):
             others -= connection.scalar(count.where(_has_key(target, keys[start : start + KEYS_MAX])))
@@ -98,9 +101,13 @@ def count_other_rows(database: Database, target: Target, keys: Sequence[Key]) ->
 
 def _has_key(target: Target, keys: Sequence[Key]) -> Any:
     columns = [target.equality.operand(name) for name in target.keys]
+    types = [target.table.columns[name].type for name in target.keys]
     if len(columns) == 1:
-        return columns[0].in_([value for (value,) in keys])
+        return columns[0].in_(sa.bindparam(None, [value for (value,) in keys], types[0], expanding=True))
     # SQLite would scan the whole table for a list of tuples.
     return sa.or_(
-        *(sa.and_(*(column == value for column, value in zip(columns, key, strict=True))) for key in keys)
+        *(
+            sa.and_(*(columns[at] == sa.literal(value, types[at]) for at, value in enumerate(key)))
+            for key in keys
+        )
     )

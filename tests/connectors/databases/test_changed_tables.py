@@ -104,12 +104,13 @@ def test_only_the_column_of_another_program_is_reported(cluster, url, count) -> 
     assert text.startswith("column 'note' of table 't'") and text.endswith("[sink-erases-column]")
 
 
-def test_column_that_is_filled_while_the_sink_runs_is_reported(cluster, url) -> None:
+@pytest.mark.parametrize("key", ["a, b", "b"])
+def test_column_that_is_filled_while_the_sink_runs_is_reported(cluster, url, key) -> None:
     def fill(record: Record) -> Record:
         run(url, "UPDATE t SET note = 'mine'")
         return record
 
-    run(url, "CREATE TABLE t (a INT, b DATE, note TEXT, PRIMARY KEY (a, b))")
+    run(url, f"CREATE TABLE t (a INT, b DATE, note TEXT, PRIMARY KEY ({key}))")
     send_in_order(cluster, *[(None, {"a": 1, "b": "2026-01-05"})] * 2)
     export(cluster, url, "t", transform=fill, max_poll_records=1)
     assert warnings() == ["sink-erases-column"]
