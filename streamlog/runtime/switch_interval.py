@@ -1,7 +1,7 @@
 """Shorten Python's switch interval while a thread of this process serves other processes.
 
 A thread that needs the GIL waits for one interval before it interrupts a thread that computes. It needs the GIL
-again after every system call and LMDB call, so one write takes about seven intervals.
+again after every system call and LMDB call, so one write takes up to seven intervals.
 
 The interval applies to the whole process. It is therefore changed only while it has Python's default value, and
 restored only while it has the value that was set here.
