@@ -362,7 +362,7 @@ class SocketPoller:
 
 
 def _close_inherited(inherited: _socket.socket) -> None:
-    """Let go of the parent's socket. Under gevent, the descriptor stays valid; see `_watched_by_gevent`."""
+    """Release the parent's socket. Under gevent, the descriptor stays valid; see `_watched_by_gevent`."""
     if greenlets.are_threads() and inherited.fileno() >= 0:
         forks.disconnect_inherited(inherited.fileno())
         inherited.detach()
