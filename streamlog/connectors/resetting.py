@@ -12,7 +12,13 @@ import msgspec
 
 from streamlog.connectors.databases.postgres_source import drop_slot, slot_name
 from streamlog.connectors.files.earlier_reads import shared_logs, shares_logs
-from streamlog.connectors.running.positions import TOPIC, stored_fields, stored_positions, wait_until_stable
+from streamlog.connectors.running.positions import (
+    TOPIC,
+    identity_of,
+    stored_fields,
+    stored_positions,
+    wait_until_stable,
+)
 from streamlog.connectors.running.source_part import PREFIX
 from streamlog.errors import ConfigError, ConnectorError
 
@@ -32,10 +38,13 @@ def clear_source(cluster: Cluster, name: str, url: str | None) -> None:
     for part in sorted({part for part, _ in known if part.partition("/")[0] == name}):
         with cluster.producer(transactional_id=PREFIX + part) as producer:  # this fences an earlier run
             wait_until_stable(cluster, part)
-            for (stored, topic_id), fields in stored_fields(cluster).items():
-                if stored == part and fields:
-                    _release(cluster, name, fields, url)
-                    _delete(producer, part, topic_id, fields)
+            stored = {
+                key[1]: fields for key, fields in stored_fields(cluster).items() if key[0] == part and fields
+            }
+            for fields in stored.values():
+                _release(cluster, name, fields, url)
+            for topic_id, fields in stored.items():
+                _delete(producer, part, topic_id, fields)
 
 
 def adopted_logs(cluster: Cluster, name: str) -> dict[tuple[str, str], list[str]]:
@@ -56,7 +65,11 @@ def clear_fields(cluster: Cluster, name: str, topic: str, fields: Iterable[str])
 
 
 def _slot(cluster: Cluster, name: str, fields: dict[str, bytes]) -> str | None:
-    return slot_name(name, cluster.topic(TOPIC).topic_id) if fields.keys() >= {"lsn", "database"} else None
+    if not fields.keys() >= {"lsn", "database"}:
+        return None
+    if "slot" in fields:
+        return msgspec.json.decode(fields["slot"], type=str)
+    return slot_name(name, identity_of(cluster, stored_fields(cluster), name))
 
 
 def _release(cluster: Cluster, name: str, fields: dict[str, bytes], url: str | None) -> None:
