@@ -115,6 +115,7 @@ nav:
           - Kafka Connect: kafka-connect.md
       - Kafka clients, authentication and TLS: listener.md
       - Running on Apache Kafka: kafka.md
+      - Mirroring: mirroring.md
       - Replication and failover: replication.md
   - Reference:
       - Python API:
@@ -151,6 +152,7 @@ nav:
       - internals/share-groups.md
       - internals/transactions.md
       - internals/sharing.md
+      - internals/kafka.md
       - internals/clients.md
       - internals/forks.md
       - internals/listener.md

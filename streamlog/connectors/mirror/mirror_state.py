@@ -91,7 +91,7 @@ def _resent_letters(copies: Copies, place: Place) -> Iterator[Entry]:
 
 def _source_positions(copies: Copies, places: Collection[Place]) -> Iterator[Entry]:
     def translated(data: bytes) -> bytes:
-        """Replace topic IDs. A source that fills several topics also has theirs in its fields and values."""
+        """Replace topic IDs. A source that fills several topics also stores their IDs in its fields and values."""
         return re.sub(rb"\b[0-9a-f]{32}\b", lambda found: copies.topic_id(found[0].decode()).encode(), data)
 
     with suppress(AuthorizationError, msgspec.DecodeError):  # the topic may be that of Kafka Connect

@@ -51,9 +51,9 @@ def test_changed_source_is_detected_by_its_last_records(
     with streamlog.open(copy) as target, target.producer() as producer:
         [positions] = [topic for topic in target.topics if topic.startswith(PREFIX)]
         newest = target.topic(positions)[0].read()[-1]
-        *point, marks = json.loads(newest.value)
-        marks[-1][1] ^= 1  # as if a different record had been copied
-        producer.send(positions, json.dumps([*point, marks]).encode(), key=newest.key)
+        point = json.loads(newest.value)
+        point[2][-1][1] ^= 1  # as if a different record had been copied
+        producer.send(positions, json.dumps(point).encode(), key=newest.key)
     with pytest.raises(LogTruncationError, match="differs from the one copied"):
         streamlog.mirror(url, copy, name, groups=[])
 
