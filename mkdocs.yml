@@ -140,6 +140,7 @@ nav:
       - Metrics, Prometheus and OpenTelemetry: metrics.md
       - Performance: performance.md
       - differences-from-kafka.md
+      - upgrading.md
       - Changelog: repository/CHANGELOG.md
       - Security: repository/SECURITY.md
   - Internals:
@@ -164,6 +165,7 @@ nav:
       - internals/database-sink.md
       - internals/file-and-http-connectors.md
       - internals/simulation.md
+      - internals/benchmarks.md
       - internals/performance.md
       - internals/nexmark.md
       - Contributing: repository/CONTRIBUTING.md
