@@ -18,6 +18,7 @@ from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from streamlog import pitfalls
+from streamlog.client.groups.consumer_group import RESET, committed_with_metadata
 from streamlog.connectors.databases.postgres_source import postgres
 from streamlog.connectors.databases.query_source import query
 from streamlog.connectors.databases.sql_sink import sql
@@ -187,9 +188,19 @@ def _name_in_target(cluster: Cluster, source: str, target: str) -> str | None:
     progress: Counter[str] = Counter()
     for position in current_positions(stored).values():
         found = place.fullmatch(position.place)
-        if found and found[2] in topics and cluster.topic(found[2]).topic_id == found[3]:
+        if (
+            found
+            and found[2] in topics
+            and (cluster.topic(found[2]).topic_id == found[3] or _was_moved(cluster, found[1]))
+        ):
             progress[found[1]] += position.offset
     return name if name in progress else max(progress, key=progress.__getitem__, default=None)
+
+
+def _was_moved(cluster: Cluster, name: str) -> bool:
+    """Return whether a sink has offsets to adopt, as after a mirror, which gives its topics new IDs."""
+    commits = committed_with_metadata(cluster.consumer_group(f"connect-{name}"), None)
+    return any(commit.metadata.startswith(RESET) for commit in commits.values())
 
 
 def _name_of_spelling(cluster: Cluster, source: str, target: str) -> str | None:

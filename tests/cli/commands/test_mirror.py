@@ -96,3 +96,12 @@ def test_source_restored_from_a_backup_is_rejected(cli: Any, source: str, tmp_pa
         cli("mirror", backup, copy, *more, bare=True).failed(
             1, "restored from a backup", "delete these topics from the target: orders"
         )
+
+
+def test_sink_resumes_after_its_file_and_its_topic_have_moved(cli: Any, source: str, tmp_path: Path) -> None:
+    old, new, copy = tmp_path / "old", tmp_path / "new", str(tmp_path / "copy")
+    old.mkdir()
+    cli("connect", "orders", str(old / "out.txt"), "--dir", source)
+    assert "moves with the topics:\n  sink " in cli("mirror", source, copy, bare=True).err
+    old.rename(new)
+    assert cli("connect", "orders", str(new / "out.txt"), "--dir", copy).text.startswith("copied 0 records")

@@ -15,6 +15,7 @@ from streamlog import Cluster, Streams, connectors
 from streamlog.client.queues.backend import QueueProgress, Span
 from streamlog.client.queues.operations import failed_positions, retry_failed
 from streamlog.connectors.mirror.mirror_queues import merged
+from streamlog.connectors.resetting import slots
 from streamlog.connectors.running.positions import Positions
 from streamlog.connectors.running.sink_positions import SinkPositions
 from streamlog.errors import ConfigError, StreamlogError, TopologyChangedError
@@ -192,6 +193,16 @@ def test_source_keeps_its_position_and_identity_with_selected_topics(
     before, after = (Positions(side, "log", "lines") for side in (cluster, other))
     assert after.read() == before.read() is not None
     assert after.identity == before.identity
+
+
+def test_replication_slot_keeps_its_name(cluster: Cluster, other: Cluster) -> None:
+    cluster.create_topic("changes")
+    positions = Positions(cluster, "cdc", "changes")
+    positions.read()
+    with cluster.producer() as producer:
+        producer.send_many("connect-offsets", positions.changes({"lsn": "0/1", "database": "shop"}).items())
+    streamlog.mirror(cluster, other)
+    assert slots(other) == slots(cluster) != {}
 
 
 def test_imported_tables_are_not_imported_again(cluster: Cluster, other: Cluster, tmp_path: Path) -> None:
