@@ -213,6 +213,11 @@ def with_joined_names(words: Sequence[str]) -> list[str]:
     name = " ".join([*words[first : first + 1], *words[second : second + 1]])
     if name not in COMMANDS and name not in (f"connect {word}" for word in CONNECT):
         return [*words]
+    third = _next_word(words, second + 1)
+    is_option_value = words[third - 1] in ("--url", "--kafka-config")
+    operand = "" if is_option_value else "".join(words[third : third + 1])
+    if name in ("connect reset", "connect delete") and set(operand) & set("/:\\"):
+        return [*words]  # no connector has such a name, so this copies from a topic named like the command
     return [*words[:first], name, *words[first + 1 : second], *words[second + 1 :]]
 
 

@@ -101,7 +101,7 @@ class SourcePart:
             message = (
                 f"it holds the rows of a table, which expire after retention.ms={config['retention.ms']}"
             )
-            pitfalls.warn("table-topic-expires", f"topic {name!r}", message, count=0)
+            pitfalls.warn("imported-rows-expire", f"topic {name!r}", message, count=0)
         return topic.topic_id
 
     def __enter__(self) -> Self:

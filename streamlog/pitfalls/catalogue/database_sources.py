@@ -6,7 +6,7 @@ from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
-        "table-topic-expires",
+        "imported-rows-expire",
         "A table is copied to an existing topic with the default retention, so later readers miss the rows that "
         "have not changed.",
         "Set the topic's `retention.ms`, to -1 to keep all rows, or set `cleanup.policy=compact`.",

@@ -87,7 +87,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "written-keys-unchecked",
-        "A sink cannot check the keys of records that an earlier release wrote, because the topic no longer has them.",
+        "A sink cannot check the keys of records that it wrote earlier, because the topic no longer has them.",
         "If record keys have differed from the key columns, send no tombstones.",
     ),
     Pitfall(

@@ -152,3 +152,9 @@ def test_only_a_stopped_connector_can_be_deleted():
         cluster.connectors.stop("sales")
         cluster.connectors.delete("sales")
         assert cluster.connectors.status() == [] and worker.wait(0)
+
+
+@pytest.mark.parametrize("topic", ["reset", "delete"])
+def test_topic_named_like_a_removal_is_still_copied(copy, topic):
+    copy("sales/january.csv", topic)
+    assert copy(topic, "./out.txt") == 3

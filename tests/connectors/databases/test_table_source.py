@@ -124,7 +124,7 @@ def test_only_default_retention_is_reported(cluster, url, caplog, config):
     cluster.create_topic("t", **config)
     run(url, "CREATE TABLE t (n INT PRIMARY KEY)")
     load(cluster, url)
-    assert ("table-topic-expires" in caplog.text) == (not config)
+    assert ("imported-rows-expire" in caplog.text) == (not config)
 
 
 def test_reused_ids_are_reported_but_deleted_rows_are_not(cluster, url, caplog):
