@@ -35,7 +35,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "output-format-differs",
         "An output does not have the format that its name suggests.",
-        "To get that format, delete the output and run the connector again, or use another name.",
+        "To get the format in its name, delete the output and run the connector again.",
     ),
     Pitfall(
         "invalid-utf8-replaced",

@@ -202,12 +202,13 @@ def test_unknown_format_is_rejected() -> None:
         connectors.file("x", format="xml")
 
 
-def test_repeated_kills_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
+@pytest.mark.parametrize(("name", "decompress"), [("out.jsonl", bytes), ("out.jsonl.gz", gzip.decompress)])
+def test_repeated_kills_cause_no_loss_or_duplicates(tmp_path: Path, name: str, decompress) -> None:
     with streamlog.open(tmp_path / "data") as cluster:
         cluster.create_topic("t", partitions=3)
         with cluster.producer() as producer:
             producer.send_many("t", [(b"%d" % number, b"%d" % number) for number in range(5_000)])
-    path = tmp_path / "out.jsonl"
+    path = tmp_path / name
     sizes = [0]
 
     def may_kill(count: int) -> bool:
@@ -217,4 +218,4 @@ def test_repeated_kills_cause_no_loss_or_duplicates(tmp_path: Path) -> None:
         return size > sizes[count + 1] + 1000
 
     run_and_kill("export", tmp_path / "data", path, kills=4, may_kill=may_kill)
-    assert sorted(map(int, path.read_text().split())) == list(range(5_000))
+    assert sorted(map(int, decompress(path.read_bytes()).split())) == list(range(5_000))
