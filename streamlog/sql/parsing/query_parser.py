@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from streamlog.sql.lexer import Token, error_at
 from streamlog.sql.parsing import phrases, time_windows, unsupported
 from streamlog.sql.parsing.expression_parser import CLAUSES, JOINS, ExpressionParser
+from streamlog.sql.parsing.qualifiers import with_full_qualifiers
 from streamlog.sql.parsing.tree_transforms import changed, parts_of
 from streamlog.sql.syntax import (
     Expression,
@@ -94,6 +95,7 @@ class QueryParser(ExpressionParser):
 
     def _rewritten(self, query: Query) -> Query:
         """Rewrite the forms that stand for others: USING, windows in GROUP BY, and DISTINCT after those or OVER."""
+        query = with_full_qualifiers(self._text, query)
         if any(join.using for join in query.joins):
             query = phrases.without_using(query)
         is_grouped = bool(query.group_by)

@@ -26,12 +26,12 @@ def with_dotted_fields(query: syntax.Query, scopes: Sequence[Scope]) -> syntax.Q
             name, is_column = "*", node.source.upper() in sources
         else:
             name, is_column = node.name, any(scope.has(node) for scope in scopes)
-        has_fields = node.source.upper() in of_lambda or any(
-            scope.has_fields(node.source) for scope in scopes
-        )
+        # The parser has expanded the last part of a source's name, which may be a column as well.
+        column = node.source.rpartition(".")[2] if node.source.upper() in sources else node.source
+        has_fields = column.upper() in of_lambda or any(scope.has_fields(column) for scope in scopes)
         if is_column or not has_fields:
             return node
-        holder = syntax.Name(node.source, at=node.at, width=node.width)
+        holder = syntax.Name(column, at=node.at, width=node.width)
         return syntax.Field(holder, name, at=node.at, width=node.width)
 
     rewritten: syntax.Query = changed(query, partial(change, set()))
