@@ -37,6 +37,7 @@ from streamlog.connectors.running.sink import Sink
 from streamlog.errors import ConfigError
 from streamlog.errors.redacting import without_passwords
 from streamlog.files import FilePath, local_path, open_binary, open_text
+from streamlog.files.change_headers import is_change, warn_of_exported_history
 from streamlog.files.csv_cells import SPREADSHEETS, csv_cell, csv_row
 from streamlog.files.json_numbers import LOSSLESS
 from streamlog.record import Record
@@ -168,6 +169,7 @@ class FileSink(Sink):
             if refused:
                 raise Refused(refused)
             self._output.append(file, start, content, positions, self._format)
+        warn_of_exported_history(records)
 
 
 def _reads(format: OutputFormat) -> str | None:
@@ -225,6 +227,8 @@ def _csv_rows(
     if not is_new:
         with open_text(path, errors="replace", newline="") as file:
             columns = next(filter(None, csv.reader(file, delimiter=delimiter)), [])
+    # The deletion of a database row has no cells. The sink warns that the file keeps the row.
+    records = [record for record in records if record.value is not None or not is_change(record.headers)]
     cells_of = [_cells(record) for record in records]
     if not columns and records:
         columns = list(dict.fromkeys(name for cells in cells_of for name in cells))

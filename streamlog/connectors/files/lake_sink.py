@@ -33,6 +33,7 @@ from streamlog import pitfalls
 from streamlog.connectors.files.stores import Store
 from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import BatchLimits, Sink
+from streamlog.files.change_headers import warn_of_exported_history
 from streamlog.record import Record
 
 POSITIONS: Final = "_positions"
@@ -131,6 +132,7 @@ class LakeSink(Sink):
             files, columns = self._encode_all(records, list(positions))
         for place, offset in positions.items():
             self._write(LakePosition(place, offset, columns=columns[_topic(place)]), files[place])
+        warn_of_exported_history(records)
 
     def _encode_all(
         self, records: list[Record], places: list[str]

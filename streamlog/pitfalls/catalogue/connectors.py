@@ -65,6 +65,18 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Read them with `union_by_name=true`, or export the topic to a new directory.",
     ),
     Pitfall(
+        "query-reads-history",
+        "A query reads an undeclared topic with updated or deleted database rows.",
+        "Declare the source table with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...) WITH (kafka_topic='topic')`. "
+        "For the history, write `FROM TOPIC 'topic'`.",
+    ),
+    Pitfall(
+        "export-keeps-history",
+        "File and Parquet sinks cannot update or delete rows.",
+        "For the current rows, declare the topic with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...)`, then run "
+        '`streamlog sql "SELECT * FROM name" --format csv`.',
+    ),
+    Pitfall(
         "sink-replaces-rows",
         "A database or search sink keeps one row or document per key, and its topic seems to hold events, such "
         "as orders that are keyed by customer.",

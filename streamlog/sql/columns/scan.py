@@ -30,6 +30,7 @@ from streamlog.sql.typedefs import Block
 if TYPE_CHECKING:
     from streamlog.client.consuming.consumer import Consumer
     from streamlog.sql.columns.rare_fields import NewFields
+    from streamlog.sql.pull.row_history import RowHistory
 
 BLOCK_RECORDS: Final = 2_000
 """The size of a block. Its decoded values should fit in the CPU's cache, since a query passes over them repeatedly."""
@@ -46,14 +47,15 @@ class Scan:
 
     named = None
 
-    def __init__(self, topic: TopicSource, new_fields: NewFields | None = None) -> None:
+    def __init__(self, topic: TopicSource, history: RowHistory, new_fields: NewFields | None = None) -> None:
         """Create a scan of the whole topic.
 
         Args:
             topic: The topic and its columns.
+            history: Inspects what is read for updates and deletes.
             new_fields: Inspects what is read, if the topic's columns were inferred from a sample.
         """
-        self._topic, self._new_fields = topic, new_fields
+        self._topic, self._history, self._new_fields = topic, history, new_fields
         self._ranges = dict.fromkeys(("partition", "offset", "timestamp"), EVERYTHING)
         self._condition: tuple[Sequence[str], Select] | None = None
 
@@ -121,7 +123,9 @@ class Scan:
             consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
             wanted = self._offsets(consumer, partitions)
             fields = fields | {"timestamp"} if checks_times else fields
+            fields = fields | {"headers"} if self._history.is_active else fields
             for part in topic.without_copies(read_ranges(consumer, wanted, {*fields, COPY_HEADERS}), fields):
+                self._history.inspect(part)
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])
                 if len(part):

@@ -32,8 +32,9 @@ from streamlog.client.cluster.latest import selected_records
 from streamlog.client.cluster.schemas import may_have_schemas
 from streamlog.client.cluster.staleness import AddedPartitions
 from streamlog.columns import Columns
+from streamlog.files.change_headers import is_change
 from streamlog.format.batch_columnar import COPY_HEADERS
-from streamlog.record import TopicPartition
+from streamlog.record import Headers, TopicPartition
 from streamlog.sql import provenance
 from streamlog.sql.conversions import report_nulls
 from streamlog.sql.formats import object_keys, typed_json
@@ -150,6 +151,8 @@ class TopicSource:
         """Whether the columns were inferred from only some of the records."""
         self.keeps_copies = False
         """Whether resent dead letters are rows in addition to their originals."""
+        self.first_change: tuple[bytes | None, Headers] | None = None
+        """The key and headers of the first sampled row of a database table, if the topic is undeclared."""
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
         self._inference = Inference(remembered, semantics)
@@ -320,6 +323,9 @@ class TopicSource:
         seen = 0
         for part in self._parts({"key", "value", "headers"}, SAMPLE_RECORDS):
             self._inference.add(part if self.registered is None else self.registered.add(part))
+            if self.first_change is None and part.headers and is_change(part.headers[0]):
+                records = zip(part.keys or (), part.values or (), part.headers, strict=True)
+                self.first_change = next(((key, headers) for key, row, headers in records if row), None)
             seen += len(part)
             self.is_sample = seen >= SAMPLE_RECORDS
             if self.is_sample:

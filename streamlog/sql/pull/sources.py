@@ -42,6 +42,7 @@ from streamlog.sql.pull.dotted_fields import with_dotted_fields
 from streamlog.sql.pull.joins import JoinedRows, JoinSource
 from streamlog.sql.pull.materialized_tables import MaterializedTable
 from streamlog.sql.pull.pull_query import ColumnarResult, PullQuery
+from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.pull.subqueries import SharedRows, SingleRow, Subquery
 from streamlog.sql.typedefs import Block, Fingerprint, Parameters
 
@@ -273,13 +274,14 @@ class _Statement:
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
             return table, is_table
+        history = RowHistory(table, source, self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:
-            return Scan(table), is_table
+            return Scan(table, history), is_table
         if self._is_dry_run:
             return _NoRows(table, table.inferred_fields), is_table
         self._new_fields.append(NewFields(table, self._query))
-        return Scan(table, self._new_fields[-1]), is_table
+        return Scan(table, history, self._new_fields[-1]), is_table
 
     def _must_share(self, source: syntax.TableReference) -> bool:
         """Return whether a source names a WITH query that is used again, and could then have other rows."""

@@ -28,6 +28,7 @@ from streamlog.sql.persistent.nested.query import NestedQuery
 from streamlog.sql.persistent.planner import Continuous, parsed_query, query_of, sources_of, spelled
 from streamlog.sql.persistent.simple.query import SimpleQuery
 from streamlog.sql.persistent.workers.error_policy import split_policy
+from streamlog.sql.pull.row_history import RowHistory
 from streamlog.sql.semantics import SEMANTICS
 from streamlog.sql.statements.schema_columns import (
     exact_columns,
@@ -137,6 +138,9 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     copies = isinstance(persistent, SimpleQuery) and persistent.copies_values(known, persistent.names)
     register_schemas(context.cluster, text, made, known, copies)
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
+    for source in parts_of(made.query) if made.kind == "TABLE" else ():
+        if isinstance(source, syntax.TableReference) and source.name and source.query is None:
+            RowHistory(context.planner.source(text, source), source, made.query).inspect_all(made.name)
     return _start(context, made, entry, persistent, replacement)
 
 

@@ -1,0 +1,23 @@
+"""Read the header `__op`, with which table imports and change data capture mark each record."""
+
+from __future__ import annotations
+
+from streamlog import pitfalls
+from streamlog.record import Headers, Record
+
+
+def is_change(headers: Headers) -> bool:
+    """Return whether a record is a row of a database table, or a change to one."""
+    return bool(headers) and "__op" in dict(headers)
+
+
+def replaces_rows(headers: Headers) -> bool:
+    """Return whether a record is an update, a delete or a truncation."""
+    return ("__op", b"u") in headers or ("__op", b"d") in headers or ("__op", b"t") in headers
+
+
+def warn_of_exported_history(records: list[Record]) -> None:
+    """Warn if records that are appended to files update or delete rows."""
+    for topic in {record.topic for record in records if record.headers and replaces_rows(record.headers)}:
+        message = "rows were updated or deleted, but the export keeps their earlier versions"
+        pitfalls.warn("export-keeps-history", f"topic {topic!r}", message, count=0)
