@@ -81,6 +81,8 @@ MISSING: Final = frozenset({"", "-", "na", "n/a", "nan", "null", "none", "\\n", 
 """Cells, in lower case, that mean null in a column that is not a string."""
 _ALL_BOOLEANS: Final = {**BOOLEANS, "t": True, "f": False, "y": True, "n": False, "1": True, "0": False}
 _SIZED_DECIMAL: Final = re.compile(r"decimal:([0-9]{1,3}),([0-9]{1,3})")
+_DECIMAL_STRING: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?")
+"""A decimal as SQL writes it in JSON."""
 
 Converter = Callable[[Any], Any]
 
@@ -201,7 +203,12 @@ def _native_parsers(spec: str) -> dict[type, Converter]:
     """Return a parser for each Python type of decoded JSON that needs one."""
     if spec.startswith("decimal"):
         zero = Decimal(0).scaleb(-int(spec.partition(",")[2] or 0))  # adding it pads, and never rounds
-        return dict.fromkeys((int, float, Decimal), lambda cell: EXACT.add(Decimal(str(cell)), zero))
+
+        def padded(cell: Any) -> Decimal:
+            return EXACT.add(Decimal(str(cell)), zero)
+
+        numbers: dict[type, Converter] = dict.fromkeys((int, float, Decimal), padded)
+        return numbers | {str: lambda cell: padded(cell) if _DECIMAL_STRING.fullmatch(cell) else None}
     parsers: dict[str, dict[type, Converter]] = {
         "integer": {},
         "boolean": {int: {0: False, 1: True}.get},

@@ -30,6 +30,7 @@ EXACT = [(9, "007", TIMES[0], None), (10, "ä, b", TIMES[1], Decimal("19.90"))]
 INFERRED = [(9, "007", TIMES[0], None), (10, "ä, b", TIMES[1], 19.9)]
 JSON = [(9, "007", ISO[0], None), (10, "ä, b", ISO[1], 19.9)]
 CELLS = [("9", "007", ISO[0], None), ("10", "ä, b", ISO[1], "19.90")]
+SQL = [JSON[0], (*JSON[1][:3], "19.90")]
 TABLE = (
     "CREATE TABLE t (pid INT PRIMARY KEY, message TEXT, time TIMESTAMP, price NUMERIC(10, 2))",
     f"INSERT INTO t VALUES (9, '007', '{ISO[0]}', NULL), (10, 'ä, b', '{ISO[1]}', 19.90)",
@@ -76,6 +77,16 @@ def from_http(_: Path, url: str) -> Any:
     return connectors.http(url, id="pid")
 
 
+def from_query(*_: object) -> str:
+    return f"""
+        CREATE STREAM input (pid INT, message STRING, time TIMESTAMP, price DECIMAL(10, 2));
+        {TABLE[1].replace("INTO t", "INTO input")};
+        CREATE TABLE t WITH (key_in_value=true) AS
+            SELECT pid, MAX(message) AS message, MAX(time) AS time, MAX(price) AS price FROM input GROUP BY pid;
+        SELECT * FROM t
+    """
+
+
 class Source(NamedTuple):
     """A source, its rows for readers with types, as JSON and in a search index, and a copy's primary key."""
 
@@ -93,6 +104,7 @@ SOURCES = {
     "log": Source(from_log, *([row[:3] for row in rows] for rows in (EXACT, JSON, JSON)), []),
     "table": Source(from_table, EXACT, JSON, JSON, ["pid"]),
     "http": Source(from_http, JSON, JSON, JSON, ["key"]),
+    "query": Source(from_query, EXACT, SQL, SQL, ["key"]),
 }
 
 
@@ -132,6 +144,10 @@ def filled(source: Source, folder: Path) -> Iterator[Topic]:
     with streamlog.open(":memory:", num_partitions=2) as cluster:
         content = json.dumps(objects(JSON)).encode()
         with serving(lambda _: (200, {}, content)) as server, connectors.Worker(cluster) as worker:
-            worker.source("source", source.create(folder / "input", server.url), to="t")
+            created = source.create(folder / "input", server.url)
+            if isinstance(created, str):
+                cluster.sql(created)
+            else:
+                worker.source("source", created, to="t")
             worker.run(stop_at_end=True)
         yield Topic(cluster, source)

@@ -44,6 +44,7 @@ def test_sql_table(topic: Topic) -> None:
     expected = [row[: len(topic.columns)] for row in EXACT]
     topic.check(topic.query("latest"), expected)
     topic.check(topic.query("latest WHERE pid = 10"), expected[1:])
+    topic.cluster.sql("DROP TABLE latest")  # sinks would use its types
 
 
 def test_stream(topic: Topic) -> None:
@@ -56,7 +57,7 @@ def test_stream(topic: Topic) -> None:
     rows = app.stream("t", value="json").filter(col.pid > 9).filter(col.time > "2026-01-06")
     rows.group_by(col.message).aggregate("last", **{name: max_(col[name]) for name in COLUMNS})
     app.run(stop_at_end=True)
-    topic.check(app.store("last").values(), JSON[1:])  # a store holds JSON
+    topic.check(app.store("last").values(), topic.source.indexed[1:])  # a store holds JSON
 
 
 @pytest.mark.filterwarnings("ignore:Dialect sqlite")
@@ -90,7 +91,8 @@ def test_csv_sink(topic: Topic, tmp_path: Path) -> None:
         rows = [
             {**row, "price": row.get("price", "").replace("19.90", "19.9")} for row in csv.DictReader(file)
         ]
-    topic.check(rows, [tuple(str(value or "") for value in row) for row in topic.source.indexed])
+    expected = [row[: len(topic.columns)] for row in JSON]
+    topic.check(rows, [tuple(str(value or "") for value in row) for row in expected])
 
 
 def test_search_sink(topic: Topic) -> None:

@@ -37,6 +37,7 @@ from streamlog.cli.records.templates import EXAMPLE, from_kcat
 from streamlog.cli.terminal import Terminal
 from streamlog.client.cluster.internals import backend_of
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.cluster.sql import sql_export
 from streamlog.client.cluster.staleness import AddedPartitions
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.errors import CommitFailedError, UnknownTopicOrPartitionError, UnsupportedOperationError
@@ -158,6 +159,8 @@ def run(arguments: argparse.Namespace, terminal: Terminal) -> int:
     with opening(arguments) as cluster, Interrupts() as interrupts:
         for topic in arguments.topics:
             topic_of(cluster, topic, arguments.dir)
+        if (export := sql_export(cluster, arguments.topics)) is not None:
+            export.check_queries()
         topics, ends = FollowedTopics(cluster, arguments.topics), _ends(cluster, arguments)
         consumer, total = (
             _group_consumer(cluster, arguments)

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog import pitfalls
-from streamlog.connectors.databases.column_values import as_integer
+from streamlog.connectors.databases.column_values import NUMBER, as_integer
 from streamlog.connectors.databases.postgres_changes import NEW_KEY, TABLE, TRUNCATED
 from streamlog.connectors.databases.postgres_rows import UNAVAILABLE
 from streamlog.connectors.running.schema_headers import (
@@ -136,8 +136,12 @@ def entry_of(record: Record) -> RowEntry:
     if record.value is None and (record.key is not None or _TRUNCATION in record.headers):
         return RowEntry(record, None, key, table)
     fields = fields_of(record, DECODER)
-    if record.headers and (types := types_of(record.headers)) and not types.is_native:
-        return RowEntry(record, types.convert(dict(fields)), key, table, fields)
+    if record.headers and (types := types_of(record.headers)):
+        if not types.is_native:
+            return RowEntry(record, types.convert(dict(fields)), key, table, fields)
+        for name, kind in types.types.items():
+            if kind == "decimal" and type(cell := fields.get(name)) is str and not NUMBER.fullmatch(cell):
+                fields[name] = types.converters[name](cell)  # without its type, "1.250" is ambiguous
     return RowEntry(record, fields, key, table)
 
 

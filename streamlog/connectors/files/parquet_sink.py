@@ -358,7 +358,9 @@ def _typed_values(
     for index, types in () if known in STRINGS else typed:
         if types.is_native:
             if name not in types.types or (
-                known in (INT64, DOUBLE) and types.types[name] in ("decimal", "boolean")
+                known in (INT64, DOUBLE)
+                and types.types[name] in ("decimal", "boolean")
+                and type(cells[index]) is not str
             ):
                 continue
             native = types

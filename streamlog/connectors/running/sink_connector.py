@@ -22,8 +22,10 @@ from functools import cached_property
 from operator import attrgetter, is_not
 from typing import TYPE_CHECKING, Any, Final
 
+from streamlog.client.cancellation import Cancellation
 from streamlog.client.cluster.offset_history import OffsetHistory
 from streamlog.client.cluster.schemas import may_have_schemas
+from streamlog.client.cluster.sql import SqlExport, sql_export
 from streamlog.client.cluster.timelines import Timelines
 from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed_with_metadata
@@ -79,6 +81,8 @@ class SinkConnector(Connector):
         super().__init__(cluster, name, options, sink, topics)
         self._sink = sink if isinstance(sink, Sink) else CustomSink(sink)
         self._consumer: Consumer | None = None
+        self._sql: SqlExport | None = None
+        self._cancellation = Cancellation()
         self._group_id = SINK_PREFIX + name
         self._own_count = 0
         """The number of records in the last batch, without the resent copies for other groups."""
@@ -119,6 +123,7 @@ class SinkConnector(Connector):
 
     def ask_to_stop(self) -> None:
         super().ask_to_stop()
+        self._cancellation.cancel()
         consumer = self._consumer
         if consumer is not None:
             consumer.wakeup()
@@ -150,6 +155,9 @@ class SinkConnector(Connector):
         if not self._wait_for_topics():
             return
         self._has_checked_start = False
+        self._sql, self._cancellation = sql_export(self.cluster, self.topics), Cancellation()
+        if self._sql is not None:
+            self._cancellation.run(self._sql.start_queries)
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)
@@ -202,8 +210,12 @@ class SinkConnector(Connector):
         pacing = Pacing(consumer.config, records_max, has_fixed_cost=True)
         pacing.size = min(pacing.size, self._sink.first_records_max or records_max)
         finish = _Finish(consumer, self._runtime.clock.monotonic_ms)
+        has_caught_up = False
         while self.should_continue():
             is_last_poll = self.is_ending
+            if is_last_poll and self._sql is not None and not has_caught_up:  # the sources have ended by now
+                self._cancellation.run(self._sql.catch_up)
+                has_caught_up = True
             is_overdue = is_last_poll and finish.is_overdue()
             polled = [] if is_overdue else consumer.poll(POLL_SECONDS, max_records=pacing.size)
             self.missed += engine_of(consumer).gaps.take_count()
@@ -365,6 +377,8 @@ class SinkConnector(Connector):
             from streamlog.connectors.running.registered_records import decoded_records
 
             decoded, originals = decoded_records(self.cluster, records, reads, refused, self._key_scales)
+        if reads == "columns" and self._sql is not None:
+            decoded = self._sql.with_types(decoded)
         if self._sink.stores_keys_as_text:
             decoded = self._key_layouts.aligned(decoded)
         if decoded is originals or not any(map(is_not, decoded, originals)):

@@ -12,6 +12,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "result",
     ),
     Pitfall(
+        "query-behind",
+        "A sink or `streamlog consume` reads the topic of a persistent query that is stopped and has unprocessed input.",
+        "Run the query with `streamlog sql --run` or `cluster.sql.run()`, or first SELECT from its stream or table.",
+    ),
+    Pitfall(
         "resent-duplicates",
         "`streamlog consume` prints a resent dead letter in addition to its original, as a poll loop receives both.",
         "To export each record once, use `streamlog sql 'SELECT value FROM topic'`, which omits the copies.",

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
+from streamlog.client.cluster.sql import CATALOGUE
 from streamlog.errors import UnknownTopicOrPartitionError
 from streamlog.runtime import new_lock
 
@@ -19,7 +20,7 @@ if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
     from streamlog.record import Record
 
-TOPIC: Final = "_sql"
+TOPIC: Final = CATALOGUE
 BASE: Final = "base"
 RECORDS_MAX: Final = 2**31 - 1
 RETRY_MS: Final = 5

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
 
 PAUSE_MS_MAX: Final = 100
 PROBE_SECONDS: Final = 0.005
+PROBE_MS_MAX: Final = 5_000
 START_MS_MAX: Final = 10_000
 STOP_MS_MAX: Final = 60_000
 """Several times the session timeout, after which a process that was killed leaves the group."""
@@ -158,6 +159,14 @@ class Backlog:
                 return True
             self._round += 1
             self._ends, self._next = group.high_watermarks(sorted(topics)), {}
+
+    def is_behind(self) -> bool:
+        """Return whether records are unprocessed. Unlike `is_processed`, wait for reads that have not finished."""
+        waits = polling(self._group.cluster)
+        while not self.is_processed():
+            if any(self._next.get(tp) is not None for tp in self._ends) or next(waits) >= PROBE_MS_MAX:
+                return True
+        return False
 
     def recheck_repartitioned(self) -> None:
         """Include the records that have been written to the repartition topics since they were checked."""
