@@ -125,8 +125,12 @@ def test_columns_computed_from_csv(tmp_path: Path, monkeypatch) -> None:
             worker.run(stop_at_end=True)
         cluster.sql("""
             CREATE STREAM s AS SELECT c, CAST(p AS DECIMAL(8, 3)) AS p, CAST(p AS DECIMAL(8, 2)) AS q FROM raw;
-            CREATE TABLE t AS SELECT c, AVG(q) AS mean FROM s GROUP BY c
+            CREATE TABLE t AS SELECT c, AVG(q) AS mean FROM s GROUP BY c;
+            CREATE STREAM raw (c STRING, p DECIMAL(8, 3));
+            CREATE STREAM copied AS SELECT * FROM raw
         """)
+        for name in ("s", "copied"):
+            assert sorted(row.p for row in cluster.sql(f"SELECT p FROM {name}")) == [1.25, 1.25, 1.5]
         with monkeypatch.context() as patch:  # this creates a Parquet column of doubles
             patch.setattr(Export, "with_types", lambda _, records: records)
             (tmp_path / "old").mkdir()

@@ -138,6 +138,8 @@ class JsonValues(ValueDecoder):
     def uses_cell_types(self, name: str) -> bool:
         """Return whether CSV cells are converted for this column."""
         type = self.columns[name]
+        if self.is_result and type.name == "DECIMAL":  # The query has replaced the file's spelling.
+            return False
         return self.has_cell_types and (type.is_from_text or type.name not in ("STRING", "BYTES", *NESTED))
 
     def read(self, part: Columns, names: Sequence[str], report: Report) -> list[Column]:
