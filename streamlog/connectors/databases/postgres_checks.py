@@ -38,6 +38,11 @@ WHERE row_security_active(t.oid) AND NOT coalesce((
 ), false)
 """
 """The tables whose policies apply to the current user, unless they plainly allow reading every row."""
+_FILLED: Final = """
+SELECT FROM pg_attribute WHERE attrelid = ANY (%s::oid[]) AND attname = %s AND pg_relation_size(attrelid) > 0
+  AND (atthasmissing OR %s AND (atthasdef OR attnotnull))
+"""
+"""Finds a column whose addition gave existing rows a value: a constant, or one that needed a table rewrite."""
 
 
 class Limitation(NamedTuple):
@@ -174,6 +179,29 @@ def limitations(connection: Any, tables: list[Table], owns_publication: bool) ->
             )
             remedy = f"Run ALTER ROLE {quoted(connection.info.user)} BYPASSRLS"
             yield Limitation("cdc-row-security", subject, message, remedy)
+
+
+def layout(table: Table) -> dict[str, Any]:
+    """Return the part of a position from which `column_changes` detects an altered table."""
+    return {
+        "columns": table.columns_by_number,
+        "file": min((part.file or 0 for part in table.parts), default=0),
+    }
+
+
+def column_changes(connection: Any, table: Table, before: dict[str, Any]) -> Iterator[Limitation]:
+    """Yield the columns that have received values outside the log since `before`, an earlier `layout`."""
+    oids, is_rewritten = [part.oid for part in table.parts], layout(table)["file"] != before["file"]
+    for number, name in table.columns_by_number.items():
+        old = before["columns"].get(number)
+        if old == name or not (old or connection.execute(_FILLED, [oids, name, is_rewritten]).fetchall()):
+            continue
+        change = f"renamed from {old!r}" if old else "added with a default"
+        message = f"it was {change}, so rows that were copied earlier lack its values"
+        update = f"run UPDATE {table.root.name} SET {quoted(name)} = {quoted(name)} in the source"
+        fix = "rename the column there too" if old else None if table.identity_problem else update
+        remedy = f"To correct a copy, {', or '.join(filter(None, (fix, NEW_SNAPSHOT)))}"
+        yield Limitation("cdc-column-changed", f"column {name!r} of table {table.name}", message, remedy)
 
 
 def _operation_limitations(table: Table, subject: str, owns_publication: bool) -> Iterator[Limitation]:

@@ -372,13 +372,14 @@ class PostgresSource:
         return tables
 
     def _identifiers(self, tables: list[Table]) -> Position:
-        """Return the position fields that locate the slot, and reveal a replaced or republished table."""
+        """Return the position fields that locate the slot, and reveal a replaced, altered or republished table."""
         url = self._database.engine.url._replace(password=None)
         identifiers: Position = {
             "slot": self._slot,
             "url": str(url.difference_update_query(name for name in url.query if _SECRET.search(name))),
             "tables": [table.name for table in tables],
             "oids": [table.root.oid for table in tables],
+            "layouts": [checks.layout(table) for table in tables],
         }
         if self._publication is not None:
             identifiers["memberships"] = [table.membership and table.membership.oid for table in tables]
@@ -419,6 +420,8 @@ class PostgresSource:
     def _reviewed(self, connection: Any, tables: list[Table], position: Position) -> Position:
         """Warn about changes that the log does not report, and return `position` with current identifiers."""
         self._warn(checks.limitations(connection, tables, self._publication is None))
+        for table, layout in zip(tables, position.get("layouts", ()), strict=False):
+            self._warn(checks.column_changes(connection, table, layout))
         identifiers = self._identifiers(tables)
         before, now = position.get("memberships", ()), identifiers.get("memberships", ())
         message = (

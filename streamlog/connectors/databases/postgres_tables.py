@@ -35,7 +35,7 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 WHERE relkind IN ('r', 'p') AND nspname !~ '^(pg_|information_schema)' ORDER BY 1
 """
 _COLUMNS: Final = """
-SELECT attname, atttypid, atttypmod, attgenerated FROM pg_attribute
+SELECT attnum, attname, atttypid, atttypmod, attgenerated FROM pg_attribute
 WHERE attrelid = %s AND attnum > 0 AND NOT attisdropped ORDER BY attnum
 """
 _INDEX_COLUMNS: Final = """
@@ -112,6 +112,8 @@ class Table(msgspec.Struct, frozen=True):
     """The generated columns that the log omits."""
     lacks_identity: list[LeafTable]
     """The parts on which PostgreSQL rejects UPDATE and DELETE if a publication includes those operations."""
+    columns_by_number: dict[str, str]
+    """The names of the published columns by `attnum`, which a renamed column keeps."""
 
     @property
     def name(self) -> str:
@@ -270,10 +272,14 @@ class Catalog:
         types: dict[str, int] = {}
         specs: dict[str, str | None] = {}
         generated: list[str] = []
-        for column, type_oid, modifier, generation in self._connection.execute(_COLUMNS, [oid]).fetchall():
+        numbered: dict[str, str] = {}
+        for number, column, type_oid, modifier, generation in self._connection.execute(
+            _COLUMNS, [oid]
+        ).fetchall():
             is_publishable = not generation or (generation == _STORED and self._version >= GENERATED_SINCE)
             if is_publishable and (listed is None or column in listed):
                 types[column] = type_oid
+                numbered[str(number)] = column
                 specs[column] = declared_type(self._connection, type_oid, modifier)
             elif generation:
                 generated.append(column)
@@ -299,6 +305,7 @@ class Catalog:
             unpublished_key,
             generated,
             lacking,
+            numbered,
         )
 
     def _has_identity(self, part: LeafTable, unpublished_generated: list[str]) -> bool:

@@ -138,6 +138,8 @@ class TableSource:
         try:
             self._dialect.check_exists()
             if self._polls_id(position):
+                message = "it is polled for rows with a higher id, so updates and deletes are not copied"
+                pitfalls.warn("import-misses-changes", f"table {self._names[0]!r}", message, count=0)
                 yield from self._by_id(stored)
             while True:
                 began_ms = now_ms()
@@ -225,9 +227,10 @@ class TableSource:
             pages = self._changes(table, missing, is_by_id)
             sizes = [spool.write(msgspec.msgpack.encode(page)) for page in pages if page]
             deleted = [key for key in missing if key[:1] == b"{"] if table.keys and not is_by_id else []
-            if (count := len(missing) - len(deleted)) and not is_by_id:
+            if count := len(missing) - len(deleted):
                 message = f"it keeps {plural(count, 'row')} that the table {table.clause.name} no longer has"
-                pitfalls.warn("import-keeps-old-rows", f"topic {topic!r}", message, count=0)
+                name = "import-misses-changes" if is_by_id else "import-keeps-old-rows"
+                pitfalls.warn(name, f"topic {topic!r}", message, count=0)
             for start in range(0, len(deleted), ROWS_MAX):
                 yield batch([(key, None, DELETED, None) for key in deleted[start : start + ROWS_MAX]])
             spool.seek(0)

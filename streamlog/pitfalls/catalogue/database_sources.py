@@ -30,6 +30,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "`AUTOINCREMENT` prevents the reuse.",
     ),
     Pitfall(
+        "import-misses-changes",
+        "Without `--table`, a table with an `id` column is polled, which misses updates and deletes.",
+        "To copy all changes, import it into a new topic with `--table NAME` (`table` in a configuration file).",
+    ),
+    Pitfall(
         "import-keeps-old-rows",
         "Rows of an imported table without a primary key were updated or deleted, and the topic keeps their old "
         "versions.",

@@ -59,6 +59,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "Add a primary key, or set `key=` to a unique column.",
     ),
     Pitfall(
+        "key-option-not-a-field",
+        "The sink's `key=` resembles a field but names none, so records with the same record key share a row.",
+        "Check `key=` or `--key`, drop the table and run the sink again.",
+    ),
+    Pitfall(
         "key-option-not-unique",
         "The sink's `key=` does not name a unique column, so it is ignored.",
         "Add a unique index on the column, or remove `key=`.",
@@ -137,6 +142,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "cdc-unpublished-operations",
         "A publication omits some operations, so the copy misses those changes.",
         "Alter the publication, and take a new snapshot.",
+    ),
+    Pitfall(
+        "cdc-column-changed",
+        "A column was renamed, or added with a default. Rows that were copied earlier lack its values.",
+        "Update every row, or take a new snapshot.",
     ),
     Pitfall(
         "cdc-publication-changed",

@@ -134,7 +134,7 @@ def test_reused_ids_are_reported_but_deleted_rows_are_not(cluster, url, caplog):
     load(cluster, url)
     run(url, "DELETE FROM t WHERE id = 2")
     load(cluster, url)
-    assert not caplog.text
+    assert all("import-misses-changes" in message for message in caplog.messages)
     run(url, "DROP TABLE t", create, insert)
     load(cluster, url)
     assert "query-ids-reused" in caplog.text
