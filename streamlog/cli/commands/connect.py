@@ -82,7 +82,7 @@ RETRY_TIMEOUT_MS: Final = 30_000
 """The time to keep retrying an unavailable server. With --follow there is no limit."""
 
 _NEEDS: Final = {
-    "key": "input files, or one column and a database to write to",
+    "key": "input files or a database to write to",
     "items": "JSON files or an HTTP source",
     "parse_logs": "a sink, as in `streamlog connect lines sqlite:///logs.db --parse-logs`",
 }
@@ -127,7 +127,7 @@ def add_parser(commands: Commands) -> None:
         "--key",
         type=lambda text: [name.strip() for name in text.split(",")],
         metavar="COLUMN,...",
-        help="the column that identifies a row: the record key for input files, and the primary key for a database",
+        help="the columns that identify a row: the record key for input files, and the primary key for a database",
     )
     parser.add_argument(
         "--parse-logs",
@@ -137,7 +137,8 @@ def add_parser(commands: Commands) -> None:
     parser.add_argument(
         "--complete",
         action="store_true",
-        help="treat input files as complete: also copy a last line that has no newline",
+        help="treat input files as complete: also copy a last line that has no newline, "
+        "and the last record with --first-line",
     )
     parser.add_argument(
         "--dead-letters",
@@ -298,6 +299,21 @@ def _print_summary(worker: Worker, steps: list[Step], terminal: Terminal) -> Non
             target += ".*"
         if not terminal.quiet:
             terminal.line(f"copied {plural(status.records, 'record')} from {source} to {target}{refused}")
+        if status.records and any(step.name == status.name and _reads_csv_as_lines(step) for step in steps):
+            terminal.note(
+                f"streamlog: {source} was copied as lines of text; to get its columns, import it into a new "
+                "topic with --format csv"
+            )
+
+
+def _reads_csv_as_lines(step: Step) -> bool:
+    """Return whether the command line names a CSV file without an option that parses it."""
+    is_csv = str(step.source).lower().removesuffix(".gz").endswith((".csv", ".tsv"))
+    return (
+        is_csv
+        and "format" in step.options
+        and not any(map(step.options.get, ("format", "pattern", "first_line")))
+    )
 
 
 @contextmanager
@@ -359,14 +375,17 @@ def _steps(arguments: argparse.Namespace) -> list[Step]:
     for source, target in pairwise(given):
         options: dict[str, Any] = {}
         if endpoints.topic_of(source) is None and "://" not in source:
+            if source.endswith(".*"):  # it may be meant as a pattern of topics
+                with _without_secrets():
+                    endpoints.check(source, target)
             _check_files(source)
             options = {"first_line": arguments.first_line, "complete": arguments.complete}
             options.update(format=arguments.format, pattern=arguments.pattern)
             options.update(file_options(arguments), key=arguments.key)
         elif source.startswith(("http://", "https://")) and arguments.items is not None:
             options["items"] = arguments.items
-        if arguments.key and len(arguments.key) == 1 and endpoints.takes(target, "key"):
-            options["key"] = arguments.key[0]
+        if arguments.key and endpoints.takes(target, "key"):
+            options["key"] = arguments.key
         if arguments.parse_logs and endpoints.topic_of(source) is not None:
             options["parse_logs"] = True
         if arguments.dead_letters is not None:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
+from difflib import get_close_matches
 from typing import Any, Final, NamedTuple
 
 from streamlog import pitfalls
@@ -52,6 +53,7 @@ class RowIdentity:
         """The tables whose rows are known not to be identified by record keys."""
         self._unfit: set[str] = set()
         """The tables whose key columns could not hold some record key."""
+        self._spell_checked: set[str] = set()
 
     def changes(self, target: Target, entries: list[RowEntry], is_by_fields: bool) -> Identified:
         """Convert entries to changes.
@@ -60,6 +62,7 @@ class RowIdentity:
             ConnectorError: A key has gained a field, so that different keys would share a row.
         """
         self._check_keys(target, entries)
+        self._check_spelling(target, entries)
         for name in target.computed - target.computed_keys:
             if any(target.by_column(entry.fields or {}).get(name) is not None for entry in entries):
                 subject = f"column {name!r} of table {target.table.fullname!r}"
@@ -152,6 +155,32 @@ class RowIdentity:
     def is_unkeyed(self, target: Target) -> bool:
         """Return whether earlier records have shown that record keys do not identify the table's rows."""
         return target.table.fullname in self._unkeyed
+
+    def is_selected_by_key(self, target: Target, entry: RowEntry) -> bool:
+        """Return whether an entry's record key selects its row, and no field is known to override such keys."""
+        if self.is_unkeyed(target) or len(key := key_fields(target, entry)) < len(target.keys):
+            return False
+        fields = target.by_column(entry.fields or {})
+        return all(fields.get(name) is None or str(fields[name]) == str(key[name]) for name in key)
+
+    def _check_spelling(self, target: Target, entries: list[RowEntry]) -> None:
+        """Warn if a column created for the `key` option is not a field of the first batch, but resembles one."""
+        if not (target.is_inferred and target.has_named_key) or target.table.fullname in self._spell_checked:
+            return
+        self._spell_checked.add(target.table.fullname)
+        parts = (part for entry in entries for part in (entry.fields, entry.key) if isinstance(part, dict))
+        fields = {name for part in parts for name in target.by_column(part)}
+        for key in sorted(set(target.keys) - fields):
+            # A name such as `customer_id` for the record key is not a misspelling of `customer`.
+            others = [name for name in fields - set(target.keys) if abs(len(name) - len(key)) <= 1]
+            listed = [name.strip() for name in key.split(",")]
+            near = listed if fields.issuperset(listed) else get_close_matches(key, others, 1, 0.75)
+            if near:
+                message = (
+                    f"its key column {key!r} is not a field (did you mean {' and '.join(map(repr, near))}?), "
+                    "so only record keys can identify its rows"
+                )
+                _warn("key-option-not-a-field", target, message)
 
     def _is_record_key(self, target: Target) -> bool:
         """Return whether the sink created the key column to hold the record key."""

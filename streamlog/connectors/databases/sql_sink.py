@@ -24,7 +24,7 @@ Source: Kafka Connect's JDBC sink (upsert, delete on null, auto.evolve).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from itertools import chain, islice
 from typing import Any, Final
@@ -63,6 +63,7 @@ from streamlog.connectors.running.refusals import Refusal, Refused
 from streamlog.connectors.running.sink import Batches, Sink
 from streamlog.connectors.running.sink_positions import current_positions
 from streamlog.errors import ConfigError, ConnectorError
+from streamlog.errors.wording import invalid_argument
 from streamlog.files.column_types import types_of
 from streamlog.record import Record
 
@@ -73,7 +74,9 @@ _KEYS_CHECKED: Final = "streamlog_keys_checked"
 """The marker of an offsets table whose connectors have always compared record keys with fields."""
 
 
-def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evolve: bool = False) -> SqlSink:
+def sql(
+    url: str, table: str | None = None, *, key: str | Sequence[str] | None = None, auto_evolve: bool = False
+) -> SqlSink:
     """Create a sink that writes to SQLite, PostgreSQL, MySQL or MariaDB.
 
     Args:
@@ -83,15 +86,19 @@ def sql(url: str, table: str | None = None, *, key: str | None = None, auto_evol
             is written to a table of the same name.
         key: The column that identifies a row: a unique column of an existing table, or the primary key of a
             table that the sink creates. Defaults to the table's primary key, which is `"key"` in a new table if
-            records have keys.
+            records have keys. For a composite key, pass a list or `"city,minute"`.
         auto_evolve: Whether to add columns for new fields and widen columns for new values. Otherwise the
             error contains the statement to run.
 
     Raises:
-        ConfigError: `url` or `table` is invalid, or a required package is not installed.
+        ConfigError: `url`, `table` or `key` is invalid, or a required package is not installed.
     """
     if table is not None and (not table or _is_reserved(table)):
         raise ConfigError(f"table={table!r}; allowed: another name", option="table", value=table)
+    if key is not None and not isinstance(key, str):
+        if not (isinstance(key, Sequence) and key and all(isinstance(name, str) and name for name in key)):
+            raise invalid_argument("key", key, "a column name or a list of column names")
+        key = ",".join(key)
     database = database_for(url)
     database.check_destination(url)
     return SqlSink(database, table, key, auto_evolve)
@@ -261,6 +268,16 @@ class SqlSink(Sink):
             "To keep every record, write to a new table, and set key= to a unique field or remove the keys with "
             f"transform=. If one row per key is intended, set key={','.join(target.keys)!r}"
         )
+
+    def row_fields(self, record: Record) -> list[str] | None:
+        entry = entry_of(record)
+        target = self._targets.get(self._table or entry.table or record.topic)
+        if target is None or not target.keys:
+            return None
+        if _marker(target) not in self._positions and self._identity.is_selected_by_key(target, entry):
+            return []
+        fields = target.by_column({name: name for name in entry.fields or ()})
+        return [fields[name] for name in target.keys] if fields.keys() >= set(target.keys) else None
 
     def write(self, records: list[Record], positions: Mapping[str, int]) -> None:
         self._write(records, positions, may_wait=False)

@@ -20,7 +20,7 @@ from streamlog.connectors.databases.inference import UNTYPED, inferred_kinds
 from streamlog.connectors.databases.row_identity import key_fields
 from streamlog.connectors.databases.sql_types import sa
 from streamlog.connectors.databases.table_names import TableName
-from streamlog.connectors.databases.tables import INFERRED, Target, read_target
+from streamlog.connectors.databases.tables import INFERRED, Target, read_target, split_key
 from streamlog.errors import ConnectorError
 
 
@@ -146,7 +146,7 @@ class TableDefinitions:
     def _create(
         self, connection: Any, name: TableName, types: dict[str, Any], entries: list[RowEntry]
     ) -> None:
-        keys = self._primary_key(entries)
+        keys = self._primary_key(entries) if self._key is None else split_key(self._key, types)
         spellings = {self._spelling(key): key for key in keys}
         types = {spellings.get(self._spelling(column), column): kind for column, kind in types.items()}
         for key in keys:
@@ -179,8 +179,6 @@ class TableDefinitions:
         return name if self._database.is_case_sensitive else self._database.lowercase(name)
 
     def _primary_key(self, entries: list[RowEntry]) -> list[str]:
-        if self._key is not None:
-            return [self._key]
         first = next((entry for entry in entries if entry.key), None)
         if first is not None and isinstance(first.key, dict):
             complete = [key for key in first.all_keys() if None not in key.values()]

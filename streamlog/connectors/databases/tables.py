@@ -256,14 +256,19 @@ def _unique_indexes(database: Database, connection: Any, reflection: Reflection)
     return list(indexes.values())
 
 
+def split_key(key: str, columns: Mapping[str, Any]) -> list[str]:
+    """Split the `key` option at its commas, unless it is the name of one of the columns."""
+    given = [key] if key in columns else key.split(",")
+    return list(dict.fromkeys(name if name in columns else name.strip() for name in given if name.strip()))
+
+
 def _choose_keys(
     reflection: Reflection, names: _ColumnNames, indexes: list[_Index], key: str | None
 ) -> tuple[list[str], bool]:
     """Return the columns that `key` names and `True` if they are unique, or else the primary key and `False`."""
     table, types, period = reflection.table, reflection.types, reflection.period
     primary = [str(column.name) for column in table.primary_key if column.name not in period]
-    given = [] if key is None else [key] if key in types else key.split(",")
-    wanted = list(names.by_column(dict.fromkeys(name if name in types else name.strip() for name in given)))
+    wanted = [] if key is None else list(names.by_column(dict.fromkeys(split_key(key, types))))
     is_unique = bool(wanted) and set(wanted) in map(set, (primary, *indexes))
     return wanted if is_unique else primary, is_unique
 

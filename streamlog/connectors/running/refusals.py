@@ -17,7 +17,7 @@ import msgspec
 
 from streamlog import pitfalls
 from streamlog.client.cluster.internals import runtime_of
-from streamlog.client.cluster.letters import VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
+from streamlog.client.cluster.letters import PREFIX, VALUE_LEFT_OUT, LetterTopic, fitted, headers_about
 from streamlog.client.groups.error_policy import ErrorPolicy
 from streamlog.config.option_rules import INT32_MAX
 from streamlog.errors import (
@@ -43,6 +43,8 @@ TRANSFORMATION: Final = "TRANSFORMATION"
 PUT: Final = "TASK_PUT"
 PRODUCE: Final = "TASK_PRODUCE"
 RETRY_MS: Final = 300
+ROW_FIELDS: Final = "row.fields"
+"""The error header with the result of `Sink.row_fields`, from which `resend` recognizes an obsolete letter."""
 
 Refusal = tuple[Record, Exception]
 
@@ -138,7 +140,12 @@ class Refusals:
             self.keep_one(producer, record, error, stage)
 
     def keep_one(
-        self, producer: Producer | None, record: Record, error: Exception, stage: str
+        self,
+        producer: Producer | None,
+        record: Record,
+        error: Exception,
+        stage: str,
+        row_fields: list[str] | None = None,
     ) -> SendFuture | None:
         """Log a refused record and send its dead letter. Return None if there is no dead-letter topic."""
         message = "a record was rejected (%s): %s"
@@ -146,6 +153,8 @@ class Refusals:
         if self._letters is None or producer is None:
             return None
         letters, about = self._letters, self._about(record, error, stage)
+        if row_fields is not None:
+            about = (*about, (PREFIX + ROW_FIELDS, msgspec.json.encode(row_fields)))
         attempts = 1 + self.failed_calls if stage == PUT else 1
 
         def send(original: Record, *more: tuple[str, bytes]) -> SendFuture:

@@ -9,6 +9,8 @@ from collections import Counter
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from streamlog import pitfalls
 from streamlog.client.cluster.derived_topics import readable_config
 from streamlog.client.cluster.flow_registry import components
@@ -51,6 +53,19 @@ class ReplacedRows:
                     f"{self._counts[topic]:,} records replaced an earlier one"
                 )
                 pitfalls.warn("sink-replaces-rows", f"topic {topic!r}", message, count=0, remedy=remedy)
+
+
+def row_id(record: Record, fields: list[str]) -> bytes | None:
+    """Return a value that is equal for records of one row, given `Sink.row_fields`, or `None` if it is unknown."""
+    if not fields:
+        key: bytes | None = record.key
+        return key
+    with suppress(msgspec.DecodeError, ValueError, KeyError):
+        row = msgspec.json.decode(record.value or b"", type=dict[str, msgspec.Raw])
+        values = [bytes(row[name]) for name in fields]
+        if b"null" not in values:
+            return b",".join([dict(record.headers).get("__table") or b"", *values])
+    return None
 
 
 def _is_row_change(record: Record) -> bool:

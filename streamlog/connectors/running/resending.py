@@ -33,6 +33,8 @@ from streamlog.client.cluster.letters import (
 from streamlog.client.groups.consumer_group import SINK_PREFIX
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.resent_copies import GROUP, committed_among, copy_headers, record_for
+from streamlog.connectors.running.refusals import ROW_FIELDS
+from streamlog.connectors.running.replaced_rows import row_id
 from streamlog.errors import (
     AuthorizationError,
     ConfigError,
@@ -92,6 +94,7 @@ def resend(
     persistent queries of other groups skip it. Other consumers do not, so a warning is logged if other groups
     read the topic. If the topic has a retention time, the copy is stored with the current time. In a compacted
     topic, a letter is skipped with a warning if its key has a later record, which the copy would replace.
+    In any topic, so is a letter that a database or search sink rejected, if its row has a later record.
 
     Args:
         cluster: The cluster that holds the topics.
@@ -235,6 +238,7 @@ class _Run:
     def __init__(self, cluster: Cluster, topic: str, to: str | None, skip: bool) -> None:
         self._cluster, self._topic, self._to, self._skip = cluster, topic, to, skip
         self._destinations: dict[str, _Destination | None] = {}
+        self._sink_rows: dict[tuple[str, str | None, str], _SinkRows] = {}
         self._has_marks_topic = False
         self._is_committed: dict[tuple[str, int, int], bool] = {}
         self.topics: Counter[str] = Counter()
@@ -284,7 +288,7 @@ class _Run:
     ) -> tuple[list[Record], list[Record | None], ConfigError | None]:
         """Return the letters before the first unusable one, their originals (None to skip) and its error."""
         originals: list[Record | None] = []
-        for destination in filter(None, self._destinations.values()):
+        for destination in (*filter(None, self._destinations.values()), *self._sink_rows.values()):
             destination.is_stale = True
         self._is_committed = self._outcomes([letter for letter in letters if progress.is_pending(letter)])
         for index, letter in enumerate(letters):
@@ -398,7 +402,7 @@ class _Run:
         if is_hidden and destination.has_at(original, int(offset)):
             reason = "its original was aborted in"
         elif (
-            destination.is_superseded(original, int(offset))
+            destination.is_superseded(original, int(offset)) or self._has_newer_row(original, about)
             if is_copy
             else destination.has_later_record(original)
         ):
@@ -412,6 +416,17 @@ class _Run:
             return destination.fitting(record, where)
         pitfalls.warn("obsolete-dead-letter", f"skipped {where}", f"{reason} {original.topic!r}")
         return None
+
+    def _has_newer_row(self, original: Record, about: dict[str, str]) -> bool:
+        """Return whether the sink that rejected a record would overwrite a later one with its copy."""
+        if ROW_FIELDS not in about:
+            return False
+        view = original.topic, _failed_group(about), about[ROW_FIELDS]
+        with suppress(AuthorizationError, msgspec.DecodeError):
+            if view not in self._sink_rows:
+                self._sink_rows[view] = _SinkRows(self._cluster, *view)
+            return self._sink_rows[view].is_superseded(original, int(about["offset"]))
+        return False
 
 
 class _Latest(NamedTuple):
@@ -465,10 +480,14 @@ class _Destination:
         with _reader(self._cluster, self._topic, isolation_level) as consumer:
             for tp, offset in self._next_offsets.items():
                 consumer.seek(tp, offset)
-            for record in consumer:
+            for record in filter(None, map(self._keyed, consumer)):
                 found = _Latest(record.offset, record.timestamp, _checksum(record))
                 latest.setdefault(record.key, {})[record.partition] = found
             return {tp: consumer.position(tp) for tp in consumer.assignment}
+
+    def _keyed(self, record: Record) -> Record | None:
+        """Return a record with the key under which it replaces earlier ones, or None if it replaces none."""
+        return record if self._is_compacted else None
 
     def keeps_all(self, partition: int) -> bool:
         """Return whether a partition exists, and only an aborted transaction can hide one of its offsets."""
@@ -487,13 +506,13 @@ class _Destination:
         return any(record.timestamp > original.timestamp for record in records)
 
     def is_superseded(self, original: Record, offset: int) -> bool:
-        """Return whether a copy would undo a later update or deletion in a compacted topic.
+        """Return whether a copy would undo a later update or deletion.
 
         That is so unless the original is still the latest record of its key, or retention has removed both.
         """
-        if not self._is_compacted:
+        if (keyed := self._keyed(original)) is None:
             return False
-        others = self._latest_of(original.key)
+        others = self._latest_of(keyed.key)
         own = others.pop(original.partition, None)
         if own is not None:
             # A mirror changes the offset, but not the timestamp.
@@ -587,6 +606,18 @@ class _Destination:
         with suppress(AuthorizationError):
             return self._topic in {*group.topics, *(tp.topic for tp in group.offsets())}
         return False
+
+
+class _SinkRows(_Destination):
+    """A topic as it is read by a sink that keeps the latest record of each row."""
+
+    def __init__(self, cluster: Cluster, topic: str, group_id: str | None, row_fields: str) -> None:
+        super().__init__(cluster, topic)
+        self._group_id, self._fields = group_id, msgspec.json.decode(row_fields, type=list[str])
+
+    def _keyed(self, record: Record) -> Record | None:
+        own, key = record_for(self._group_id, record), row_id(record, self._fields)
+        return None if own is None or key is None else msgspec.structs.replace(own, key=key)
 
 
 def _about(letter: Record) -> dict[str, str]:

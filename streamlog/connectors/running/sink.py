@@ -74,6 +74,13 @@ class Sink:
         """Return the advice for a written record whose key was written before, or `None` if none is needed."""
         return None
 
+    def row_fields(self, record: Record) -> list[str] | None:
+        """Return the fields that select the row which a rejected record would replace.
+
+        The list is empty if the record key selects it. `None` means that the record is not known to replace any.
+        """
+        return None
+
     def close(self) -> None:
         """Release connections. The sink may be used again."""
 

@@ -16,7 +16,7 @@ Modeled on Kafka Connect's WorkerSinkTask, with put, flush and preCommit combine
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack, closing, suppress
 from functools import cached_property
 from operator import attrgetter, is_not
@@ -35,7 +35,7 @@ from streamlog.client.groups.resent_copies import records_for
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
-from streamlog.connectors.running.replaced_rows import ReplacedRows
+from streamlog.connectors.running.replaced_rows import ReplacedRows, row_id
 from streamlog.connectors.running.sink import BatchLimits, CustomSink, Sink
 from streamlog.connectors.running.sink_history import POLL_SECONDS, SinkHistory
 from streamlog.connectors.running.sink_positions import SinkPositions
@@ -352,7 +352,8 @@ class SinkConnector(Connector):
                 places = self._origins(originals) if self._sink.uses_places else []
                 self._sink.write_from(list(made), places)  # a function may modify its argument
             except Refused as error:
-                self._refuse(letters, _with_originals(error, made, originals), PUT)
+                refused = _with_originals(error, made, originals)
+                self._refuse(letters, refused, PUT, zip(originals, made, strict=True))
             else:
                 self._replaced_rows.on_written(made)
         return True
@@ -410,7 +411,7 @@ class SinkConnector(Connector):
                 refused = _with_originals(error, made, originals)
                 if not refused:
                     raise ValueError("the sink raised Refused but names no record") from error
-                self._refuse(letters, refused, PUT)
+                self._refuse(letters, refused, PUT, zip(originals, made, strict=True))
                 gone = {id(record) for record, _ in refused}
                 made = [
                     transformed
@@ -419,20 +420,38 @@ class SinkConnector(Connector):
                 ]
                 originals = [original for original in originals if id(original) not in gone]
 
-    def _refuse(self, letters: Producer | None, refused: list[Refusal], stage: str) -> None:
-        """Report rejected records and flush their dead letters before any later position is stored."""
+    def _refuse(
+        self,
+        letters: Producer | None,
+        refused: list[Refusal],
+        stage: str,
+        batch: Iterable[tuple[Record, Record]] = (),
+    ) -> None:
+        """Report rejected records and flush their dead letters before any later position is stored.
+
+        `batch` pairs each original with the record that the sink was given.
+        """
         new = [rejection for rejection in refused if _place_of(rejection[0]) not in self._refused]
         if new:
             self.refusals.check(new, stage)
+            given = {id(original): made for original, made in batch}
             for record, error in new:
                 sent = self._sent_letters.get(_place_of(record))
                 if sent is None or (sent.done() and sent.exception() is not None):
-                    sent = self.refusals.keep_one(letters, record, error, stage)
+                    fields = self._row_fields(record, given[id(record)]) if id(record) in given else None
+                    sent = self.refusals.keep_one(letters, record, error, stage, fields)
                     self._sent_letters[_place_of(record)] = sent
             if letters is not None:
                 letters.flush()
             self.refusals.count += len(new)
             self._refused.update(_place_of(record) for record, _ in new)
+
+    def _row_fields(self, original: Record, made: Record) -> list[str] | None:
+        """Return the sink's `row_fields`, unless the transform has changed their values."""
+        fields = self._sink.row_fields(made)
+        if fields is None or self.refusals.is_passthrough:
+            return fields
+        return fields if row_id(original, fields) == row_id(made, fields) else None
 
     def _while_paused(self) -> None:
         assert self._consumer is not None

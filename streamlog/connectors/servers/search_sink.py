@@ -206,6 +206,9 @@ class SearchSink(HttpSink):
         if refused:
             raise Refused(refused)
 
+    def row_fields(self, record: Record) -> list[str] | None:
+        return None if record.key is None or self._key_ignore or "%" in self._index else []
+
     def remedy_for_replacing(self, record: Record) -> str:
         return (
             "To keep every record, set key_ignore=True. If one document per key is intended, set it to False"

@@ -243,9 +243,15 @@ def check(source: str | list[str], target: str) -> None:
     source_topics, target_topic = topics_of(source), topic_of(target)
     if (source_topics is None) == (target_topic is None):
         what = "both topics" if source_topics else "both external"
+        hint = "Write a file in this directory as ./NAME"
+        if isinstance(source, str) and re.fullmatch(r"[\w.-]+\.\*", source):
+            hint = (
+                f"{source} is read as a file pattern. Name one topic, such as {source[:-1]}TABLE, or copy all "
+                f"imported tables with `streamlog connect DATABASE {source[:-2]} {shown(target)} --all-tables`"
+            )
         raise ConfigError(
             f"{shown(source)} and {shown(target)} are {what}; one side must be a topic, and the other "
-            "a file, database or server. Write a file in this directory as ./NAME",
+            f"a file, database or server. {hint}",
             option="to",
         )
     if source_topics is None:

@@ -1,0 +1,39 @@
+"""The hints and warnings of `streamlog connect` for a missing option, and composite keys."""
+
+from pathlib import Path
+
+import pytest
+
+from tests.connectors.databases.helpers import run
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("a.csv").write_text("a,b\n1,1\n1,2\n1,1\n")
+    return "data"
+
+
+def test_composite_key_for_a_database(cli):
+    assert cli("connect", "./a.csv", "t", "--format", "csv").err == ""
+    assert cli("connect", "t", "sqlite:///o.db", "--key", "a,b").code == 0
+    assert run("sqlite:///o.db", "SELECT * FROM t ORDER BY b") == [(1, 1), (1, 2)]
+
+
+def test_csv_without_format_gets_a_hint(cli):
+    assert "--format csv" in cli("connect", "./a.csv", "t").err
+
+
+def test_topic_pattern_gets_a_hint(cli):
+    cli("connect", "ch.*", "sqlite:///o.db").failed(2, "DATABASE ch sqlite:///o.db --all-tables")
+
+
+@pytest.mark.parametrize("kind", ["INTEGER", "TEXT"])
+def test_import_that_misses_changes_names_the_table_option(cli, kind):
+    url = "sqlite:///a.db"
+    run(url, f"CREATE TABLE t (id {kind} PRIMARY KEY)", "INSERT INTO t VALUES (1), (2)")
+    assert cli("connect", url, "whole", "--table", "t").err == ""
+    first = cli("connect", url, "t").err
+    assert ("--table" in first) == (kind == "INTEGER")
+    run(url, "DELETE FROM t WHERE id = 1")
+    assert "--table" in first + cli("connect", url, "t").err
