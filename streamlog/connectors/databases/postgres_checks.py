@@ -199,8 +199,8 @@ def column_changes(connection: Any, table: Table, before: dict[str, Any]) -> Ite
         change = f"renamed from {old!r}" if old else "added with a default"
         message = f"it was {change}, so rows that were copied earlier lack its values"
         update = f"run UPDATE {table.root.name} SET {quoted(name)} = {quoted(name)} in the source"
-        fix = "rename the column there too" if old else None if table.identity_problem else update
-        remedy = f"To correct a copy, {', or '.join(filter(None, (fix, NEW_SNAPSHOT)))}"
+        needs_snapshot = table.identity_problem or table.relation.columns.index(name) in table.relation.keys
+        remedy = "To correct a copy, " + (NEW_SNAPSHOT if needs_snapshot else f"{update}, or {NEW_SNAPSHOT}")
         yield Limitation("cdc-column-changed", f"column {name!r} of table {table.name}", message, remedy)
 
 

@@ -80,7 +80,7 @@ def test_only_a_rewritten_table_that_is_begun_is_read_again(tables: Tables, sour
     truncated = [key for operation, key, _ in summary(records + rest) if operation == "t"]
     is_truncated = name == "b" or (name == "a" and "TRUNCATE" in rewrite)
     assert truncated == [b'{"__table":"%s"}' % name.encode()] * is_truncated
-    assert position.keys() == {"database", "tables", "oids", "lsn"}
+    assert position.keys() == {"database", "slot", "url", "tables", "oids", "layouts", "lsn"}
 
 
 @pytest.mark.parametrize("rewrite", REWRITES)
