@@ -38,7 +38,7 @@ from __future__ import annotations
 
 import re
 from base64 import b64decode
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from datetime import datetime
 from decimal import Decimal
 from functools import lru_cache
@@ -48,6 +48,7 @@ from typing import Any, Final
 import msgspec
 
 from streamlog.files.number_cells import parse_number
+from streamlog.record import Headers
 from streamlog.values.inference import INTEGERS
 from streamlog.values.numbers import EXACT, NON_FINITE
 from streamlog.values.times import parse_date, parse_time, parse_timestamp
@@ -145,6 +146,15 @@ def native_headers(specs: Mapping[str, str | None]) -> tuple[tuple[str, bytes], 
     """Return the headers for rows of native JSON values. Strings and columns without a type are left out."""
     typed = {name: spec for name, spec in specs.items() if spec not in (None, "string")}
     return ((NATIVE_HEADER, msgspec.json.encode(typed)),) if typed else ()
+
+
+def without_spellings(headers: Headers, names: Collection[str]) -> Headers:
+    """Return the headers for a CSV record whose named columns have been rewritten in Python's syntax."""
+    types = types_of(headers)
+    if types is None or types.is_native:
+        return headers
+    specs = types.specs | {name: kind for name, kind in types.types.items() if name in names}
+    return tuple((name, msgspec.json.encode(specs) if name == HEADER else value) for name, value in headers)
 
 
 def decimal_spec(precision: int | None, scale: int | None) -> str:

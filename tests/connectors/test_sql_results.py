@@ -131,6 +131,7 @@ def test_columns_computed_from_csv(tmp_path: Path, monkeypatch) -> None:
         """)
         for name in ("s", "copied"):
             assert sorted(row.p for row in cluster.sql(f"SELECT p FROM {name}")) == [1.25, 1.25, 1.5]
+            assert sorted(cluster.topic(name).to_arrow()["p"].to_pylist()) == [1.25, 1.25, 1.5]
         with monkeypatch.context() as patch:  # this creates a Parquet column of doubles
             patch.setattr(Export, "with_types", lambda _, records: records)
             (tmp_path / "old").mkdir()

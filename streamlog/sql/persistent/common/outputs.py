@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from msgspec.structs import replace
 
 from streamlog.columns import Columns
+from streamlog.files.column_types import without_spellings
 from streamlog.record import NO_OFFSET, Record
 from streamlog.sql import syntax
 from streamlog.sql.columns.topic_source import NO_PARTITION, TopicSource
@@ -20,8 +21,9 @@ from streamlog.sql.persistent.catalogue.keys import EITHER
 from streamlog.sql.persistent.common.inputs import key_converter
 from streamlog.sql.persistent.common.row_expressions import RowExpressions, StreamExpression
 from streamlog.sql.typedefs import Parameters
-from streamlog.streams.rows.batch import has_none
+from streamlog.streams.rows.batch import RowBatch, has_none
 from streamlog.streams.rows.copies import read_only
+from streamlog.streams.rows.topology import ALL, Node
 from streamlog.streams.rows.typedefs import AnyStream
 
 if TYPE_CHECKING:
@@ -121,7 +123,27 @@ def write_results(results: AnyStream, target: Declaration, has_final_keys: bool,
         results = _with_raw_keys(results).process(key_converter(keys.as_plain(), keys), value="bytes")
     if sets_time and target.event_time is not None:
         results = _with_event_time(_with_raw_keys(results), target, target.event_time)
+    decimals = frozenset(name for name, type in target.types.items() if type.name == "DECIMAL")
+    if decimals and target.value_format == "JSON":
+        results = _without_spellings(results, decimals)
     results.to(target.topic)
+
+
+def _without_spellings(results: AnyStream, names: frozenset[str]) -> AnyStream:
+    """Correct the CSV header that results inherit. With a decimal comma, readers would take "1.250" for 1250."""
+
+    def operate(rows: RowBatch) -> RowBatch:
+        if rows.headers:
+            corrected = {own: without_spellings(own, names) for own in set(rows.headers)}
+            headers = [corrected[own] for own in rows.headers]
+            rows = copy(rows)
+            rows.headers = headers
+        return rows
+
+    node = Node("column_types", [results.node], lambda _: operate, passes=ALL, is_by_row=True)
+    results = copy(results)
+    results.node = results.program.add(node)
+    return results
 
 
 def _with_raw_keys(stream: AnyStream) -> AnyStream:
