@@ -55,6 +55,16 @@ class Export:
                 if not self._context.group(entry).runners():
                     self._check(entry, "is paused" if entry.is_paused else "is not running")
 
+    def tables(self) -> dict[str, str]:
+        return {known.topic: known.name for known in self._tables()}
+
+    def check_key_columns(self) -> None:
+        for known in self._tables():
+            missing = [name for name in known.types if name not in known.value_names]
+            if missing and known.key_in_value is None:
+                message = f"the file lacks these columns of the record key: {', '.join(missing)}"
+                pitfalls.warn("export-omits-key", f"table {known.name}", message, count=0)
+
     def with_types(self, records: list[Record]) -> list[Record]:
         with suppress(*_UNREADABLE):
             if (end := self._context.catalogue.end) != self._catalogue_end:
@@ -77,6 +87,12 @@ class Export:
             entry.declared for entry in self._context.catalogue.entries().values() if entry.create
         ]
         return [known for known in declarations if known.topic in self._topics]
+
+    def _tables(self) -> list[Declaration]:
+        try:
+            return [known for known in self._declarations() if known.kind == "TABLE" and known.is_result]
+        except _UNREADABLE:
+            return []
 
     def _queries(self) -> list[CatalogueEntry]:
         try:

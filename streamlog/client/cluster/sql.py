@@ -89,6 +89,12 @@ class SqlExport(Protocol):
     def check_queries(self) -> None:
         """Warn of queries that have unprocessed input and that no process runs. This writes nothing."""
 
+    def tables(self) -> dict[str, str]:
+        """Return the name of each table that a query fills, by topic."""
+
+    def check_key_columns(self) -> None:
+        """Warn of columns of those tables that are only in the record key."""
+
     def with_types(self, records: list[Record]) -> list[Record]:
         """Add the declared column types to records, in a header of `files.column_types`."""
 

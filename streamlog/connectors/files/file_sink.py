@@ -97,6 +97,8 @@ def _warn_of_format(output: str, format: str) -> None:
 class BucketSink(LakeSink):
     """A sink that writes each batch to a new object, in the format in which the directory was started."""
 
+    omits_keys = True
+
     def __init__(self, url: str, named: OutputFormat, earlier: OutputFormat, may_be_parquet: bool) -> None:
         super().__init__(store_at(url), _WholeFiles(named))
         self._url, self._named, self._earlier = url, named, earlier
@@ -133,7 +135,7 @@ class _WholeFiles:
 class FileSink(Sink):
     """A sink that appends records to a file and stores their offsets in a sidecar file."""
 
-    keeps_positions = True
+    keeps_positions = only_appends = omits_keys = True
     records_max = 10_000
     """The batch size. Each batch costs three fsync calls."""
 

@@ -380,10 +380,12 @@ class FileSource:
             if not may_have_more:
                 continue
             if path in listing:
+                remedy = "Rows replace those with the same key. Delete the rows that the new file lacks"
                 pitfalls.warn(
                     "log-lines-lost",
                     f"{path} was replaced or truncated after {size} bytes were read",
                     "no rotated file continues them; it is copied from its start, so lines may be missing or repeated",
+                    remedy=remedy if self._options.key else None,
                 )
             elif not (number in self._idle or self._options.complete or os.path.lexists(path)):
                 pitfalls.warn(

@@ -98,7 +98,7 @@ class LakePosition(msgspec.Struct, frozen=True):
 class LakeSink(Sink):
     """A sink that writes each batch to new files and stores the offsets alongside them."""
 
-    keeps_positions = True
+    keeps_positions = only_appends = True
 
     def __init__(self, store: Store, format: Format, batch_limits: BatchLimits = FILES) -> None:
         self.batch_limits = batch_limits

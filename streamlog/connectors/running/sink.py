@@ -36,6 +36,10 @@ class Sink:
     """Whether a registered key needs the same spelling in every version of its schema."""
     may_replace_events = False
     """Whether the sink keeps one row or document per key, although the user has not asked for that."""
+    only_appends = False
+    """Whether the target keeps every version of a row."""
+    omits_keys = False
+    """Whether the target has only the values of records."""
     records_max = 2_000
     """The maximum number of records per poll."""
     first_records_max: int | None = None

@@ -32,6 +32,7 @@ from streamlog.client.groups.consumer_group import RESET, SINK_PREFIX, committed
 from streamlog.client.groups.error_policy import LETTER_BYTES_MAX
 from streamlog.client.groups.pacing import Pacing
 from streamlog.client.groups.resent_copies import records_for
+from streamlog.connectors.running.appended_rows import AppendedRows
 from streamlog.connectors.running.connector import TOPICS_READ, Connector, has_assignment
 from streamlog.connectors.running.key_layouts import KeyLayouts
 from streamlog.connectors.running.refusals import PUT, TRANSFORMATION, Refusal, Refused
@@ -82,6 +83,7 @@ class SinkConnector(Connector):
         self._sink = sink if isinstance(sink, Sink) else CustomSink(sink)
         self._consumer: Consumer | None = None
         self._sql: SqlExport | None = None
+        self._appended_rows: list[AppendedRows] = []
         self._cancellation = Cancellation()
         self._group_id = SINK_PREFIX + name
         self._own_count = 0
@@ -157,7 +159,7 @@ class SinkConnector(Connector):
         self._has_checked_start = False
         self._sql, self._cancellation = sql_export(self.cluster, self.topics), Cancellation()
         if self._sql is not None:
-            self._cancellation.run(self._sql.start_queries)
+            self._prepare_export(self._sql)
         with closing(self._sink), ExitStack() as stack:
             if not self._sink.keeps_positions:
                 self._history.check(self.topics)
@@ -179,6 +181,14 @@ class SinkConnector(Connector):
                 )
             )
             self._copy(self._consumer, letters)
+
+    def _prepare_export(self, sql: SqlExport) -> None:
+        """Start the queries that feed the topics, and check that the target can hold their tables."""
+        self._cancellation.run(sql.start_queries)
+        if self._sink.only_appends:
+            self._appended_rows = [AppendedRows(self.cluster, *names) for names in sql.tables().items()]
+        if self._sink.omits_keys and self._options.transform is None:
+            sql.check_key_columns()
 
     def _wait_for_topics(self) -> bool:
         """Return whether the topics exist, or `False` if stopped. Fail if the sources end without creating them."""
@@ -406,6 +416,8 @@ class SinkConnector(Connector):
                 elif not self._sink.write_if_complete(needed, positions):
                     return False
                 self._replaced_rows.on_written(made)
+                for table in self._appended_rows:
+                    table.on_written(originals)
                 return True
             except Refused as error:
                 refused = _with_originals(error, made, originals)

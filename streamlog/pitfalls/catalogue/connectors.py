@@ -77,6 +77,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         '`streamlog sql "SELECT * FROM name" --format csv`.',
     ),
     Pitfall(
+        "export-omits-key",
+        "The file sink writes only values, and a SQL table has its grouping columns in the record key.",
+        'Create the table `WITH (key_in_value=true)`, or run `streamlog sql "SELECT * FROM name" --format csv`.',
+    ),
+    Pitfall(
         "sink-replaces-rows",
         "A database or search sink keeps one row or document per key, and its topic seems to hold events, such "
         "as orders that are keyed by customer.",
