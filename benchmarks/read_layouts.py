@@ -94,7 +94,8 @@ def in_streamlog(cell: Cell, layout: str) -> Metrics:
 def in_sqlite(cell: Cell) -> Metrics:
     """Fetch the rows, and sum a field of their JSON. A table's layout does not depend on its commits."""
     with closing(sqlite3.connect(cell.directory / "orders.db")) as database:
-        database.executescript("PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; CREATE TABLE t (k, v)")
+        database.execute(f"PRAGMA synchronous={stores.SQLITE_SYNCHRONOUS[cell.sync]}")
+        database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE t (k, v)")
         with database:
             rows = [(key, json.dumps(order)) for key, order in _orders(cell)]
             database.executemany("INSERT INTO t VALUES (?, ?)", rows)

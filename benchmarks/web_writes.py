@@ -70,26 +70,34 @@ def latency(cell: Cell, route: str) -> Metrics:
     return metrics | ({"owner_speed_percent": statistics.median(speeds) * 100} if threads else {})
 
 
-def _bench(name: str, run: Callable[..., Metrics], *goals: Goal, **params: Any) -> Bench:
+def _bench(name: str, run: Callable[..., Metrics], *goals: Goal, sync: stores.Sync, **params: Any) -> Bench:
     contestants = [
         Contestant("streamlog", partial(run, route="guest")),
         Contestant("SQLite", partial(run, route="sqlite"), stores.SQLITE),
     ]
-    return Bench(f"web writes, {name}", "web", contestants, goals, params, sync="full")
+    return Bench(f"web writes, {name}", "web", contestants, goals, params, sync=sync)
 
 
 _times_sqlite = partial(Goal, "records_per_s", "streamlog", of="SQLite")
 BENCHES = [
-    _bench("idle owner", latency, threads=0),
+    _bench("idle owner", latency, sync="full", threads=0),
     _bench(
         "busy owner",
         latency,
         Goal("p50_ms", "streamlog", at_most=2),
         Goal("owner_speed_percent", "streamlog", at_least=95),
+        sync="full",
         threads=1,
     ),
-    _bench("one process", throughput),
-    _bench("four processes", throughput, _times_sqlite(at_least=1.2), processes=4),
-    _bench("slow disk, one process", throughput, is_slow=True),
-    _bench("slow disk, four processes", throughput, _times_sqlite(at_least=3), processes=4, is_slow=True),
+    _bench("one process", throughput, sync="full"),
+    _bench("four processes", throughput, _times_sqlite(at_least=1.2), sync="full", processes=4),
+    _bench("slow disk, one process", throughput, sync="full", is_slow=True),
+    _bench(
+        "slow disk, four processes",
+        throughput,
+        _times_sqlite(at_least=3),
+        sync="full",
+        processes=4,
+        is_slow=True,
+    ),
 ]
