@@ -182,6 +182,6 @@ def test_links_to_records_of_a_deleted_topic_are_rejected(tmp_path: Path) -> Non
         fill(cluster, "old")
         page = client.page("/topics/t/messages?record=0@1", "old 2")
         links = set(map(unescape, re.findall(r'href="(/topics/t/(?:download|export|produce)\?[^"]*)"', page)))
-        assert len(links) == 4
+        assert len(links) == 5
         recreate_topic(cluster)
         assert {client.http.get(link).status_code for link in links} == {410}

@@ -174,7 +174,8 @@ def test_new_group_misses_nothing_of_a_trimmed_topic(cluster, way, caplog):
     send(cluster, 5)
     cluster.topic("orders")[1].delete_records(5)
     assert [run(way, cluster, lambda record: None).missed for _ in range(2)] == [0, 0]
-    assert warnings(caplog) == []
+    names = [message.split()[-1] for message in warnings(caplog)]
+    assert names == (["[sink-starts-late]"] if way == "sink" else [])
 
 
 @pytest.mark.parametrize(("policy", "missed"), [("earliest", 3), ("latest", 4)])
