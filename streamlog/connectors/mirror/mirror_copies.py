@@ -19,7 +19,8 @@ from functools import lru_cache
 from itertools import islice, pairwise, takewhile
 from typing import TYPE_CHECKING, NamedTuple
 
-from streamlog.connectors.mirror.mirror_positions import Place, Point, Positions, read_records
+from streamlog.connectors.mirror.mirror_positions import Place, Point, Positions
+from streamlog.connectors.running.committed_records import read_records
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster

@@ -13,7 +13,8 @@ from zlib import crc32
 
 from streamlog.client.cluster.derived_topics import COMPACTED, MESSAGE_BYTES, DerivedTopics
 from streamlog.client.scheduling.index import find_topic
-from streamlog.connectors.mirror.mirror_positions import Place, read_records
+from streamlog.connectors.mirror.mirror_positions import Place
+from streamlog.connectors.running.committed_records import read_records
 from streamlog.record import Record, TopicPartition
 
 if TYPE_CHECKING:

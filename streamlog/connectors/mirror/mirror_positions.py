@@ -22,7 +22,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -31,7 +31,7 @@ from streamlog.client.cluster.derived_topics import COMPACTED, DerivedTopics
 from streamlog.client.cluster.internals import runtime_of
 from streamlog.connectors.mirror.mirror_marks import Mark
 from streamlog.errors import StreamlogTimeoutError
-from streamlog.record import Record, TopicPartition
+from streamlog.record import TopicPartition
 
 if TYPE_CHECKING:
     from streamlog.client.cluster.cluster import Cluster
@@ -85,16 +85,6 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 
 
 _decode_key: Final = msgspec.json.Decoder(tuple[Place, int | tuple[str, bytes]]).decode
-
-
-def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Iterator[Record]:
-    """Yield a partition's committed records from an offset, or from its beginning if that is later."""
-    with cluster.consumer(
-        isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
-    ) as consumer:
-        consumer.assign(tp)
-        consumer.seek(tp, max(start, consumer.beginning_offsets(tp)[tp]))
-        yield from consumer
 
 
 class Positions:

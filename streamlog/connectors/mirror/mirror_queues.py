@@ -23,8 +23,9 @@ from streamlog.client.cluster.internals import admin_of, backend_of, is_remote
 from streamlog.client.queues.backend import QueueProgress, Span
 from streamlog.client.scheduling import stored
 from streamlog.connectors.mirror.mirror_entries import Entry, latest_records, write_entries
-from streamlog.connectors.mirror.mirror_positions import Place, read_records
+from streamlog.connectors.mirror.mirror_positions import Place
 from streamlog.connectors.mirror.mirror_topics import Wanted, select_names
+from streamlog.connectors.running.committed_records import read_records
 from streamlog.errors.wording import plural
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from itertools import takewhile
 from typing import TYPE_CHECKING, Final
 
 from streamlog import pitfalls
-from streamlog.connectors.mirror.mirror_positions import read_records
+from streamlog.connectors.running.committed_records import read_records
 from streamlog.connectors.running.replaced_rows import RECORDS_MAX
 from streamlog.record import TopicPartition
 

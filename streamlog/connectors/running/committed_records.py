@@ -1,0 +1,20 @@
+"""Read a partition without a group."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+    from streamlog.record import Record, TopicPartition
+
+
+def read_records(cluster: Cluster, tp: TopicPartition, start: int = 0) -> Iterator[Record]:
+    """Yield a partition's committed records from an offset, or from its beginning if that is later."""
+    with cluster.consumer(
+        isolation_level="read_committed", auto_offset_reset="earliest", stop_at_end=True
+    ) as consumer:
+        consumer.assign(tp)
+        consumer.seek(tp, max(start, consumer.beginning_offsets(tp)[tp]))
+        yield from consumer
