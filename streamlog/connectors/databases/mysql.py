@@ -43,7 +43,7 @@ _TRANSACTIONAL_ENGINES: Final = ("innodb", "rocksdb", "ndbcluster")
 _WEIGHTS_MAX: Final = 250
 """The number of strings that one query compares."""
 
-_DUPLICATE_KEY, _ROW_TOO_LARGE, _PACKET_TOO_LARGE = 1062, 1118, 1153
+_TABLE_EXISTS, _DUPLICATE_KEY, _ROW_TOO_LARGE, _PACKET_TOO_LARGE = 1050, 1062, 1118, 1153
 _FOREIGN_KEY: Final = (1216, 1217, 1451, 1452)
 _INVALID_ROW: Final = (
     *(1048, 1264, 1265, 1292, 1364, 1365, 1366, 1367, 1406, 1411, 1416, 1441, 1525, 1690),  # bad value
@@ -55,7 +55,7 @@ _INVALID_ROW: Final = (
     *(1172, 1242, 1643, 1644),  # an error in a trigger
 )
 _TRANSIENT: Final = (
-    1050,  # another sink has just created the table
+    _TABLE_EXISTS,
     *(1053, 1152, 1158, 1159, 1160, 1161, 1317, 1927, 4031),  # the server has ended the connection
     *(0, 2002, 2003, 2006, 2013, 2055),  # the client has no connection
     *(1021, 1040, 1114, 1203, 1226),  # out of disk space or connections
@@ -304,6 +304,8 @@ class MySql(Database):
         try:
             execute(connection)
         except sa.exc.DBAPIError as error:
+            if _error_code(error.orig) == _TABLE_EXISTS:
+                return  # Another sink has just created it. Callers read the definition afterwards.
             if _error_code(error.orig) != _ROW_TOO_LARGE:
                 raise
             # InnoDB assumes that every string is long. A row that really is too large is still rejected.

@@ -26,6 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -144,12 +145,13 @@ class SqlSink(Sink):
         self._targets, self._names, self._destinations = {}, {}, set()
         with self._database.transaction() as connection:
             self._database.lock_definition(connection, OFFSETS)
-            self._database.new_table(
+            definition = self._database.new_table(
                 OFFSETS,
                 sa.Column("place", self._database.key_type(sa.Text()), primary_key=True),
                 sa.Column("next_offset", sa.BigInteger, nullable=False),
                 comment=_KEYS_CHECKED,
-            ).create(connection, checkfirst=True)
+            )
+            self._database.define(connection, partial(definition.create, checkfirst=True))
             table = sa.Table(OFFSETS, sa.MetaData(), autoload_with=connection)
             self._has_checked_keys = has_marker(table, _KEYS_CHECKED)
             self._positions = dict(map(tuple, connection.execute(sa.select(self._offsets))))

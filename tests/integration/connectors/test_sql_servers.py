@@ -422,7 +422,7 @@ def test_postgresql_guesses_no_date_or_zone(cluster, url: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["streamlog_offsets", "merged"])
-def test_sinks_that_start_together_create_a_table_once(cluster, url: str, name: str, request) -> None:
+def test_sinks_that_start_together_create_a_table_once(cluster, url: str, name: str, request, caplog) -> None:
     barrier = threading.Barrier(2)
 
     def wait_for_other_sink(table, *_, **__) -> None:
@@ -439,3 +439,4 @@ def test_sinks_that_start_together_create_a_table_once(cluster, url: str, name: 
             worker.sink(topic, connectors.sql(url, "merged"), topic)
         worker.run(stop_at_end=True)
     assert run(url, "SELECT n FROM merged ORDER BY n") == [(0,), (1,)]
+    assert "already exists" not in caplog.text
