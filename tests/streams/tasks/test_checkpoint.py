@@ -153,3 +153,19 @@ def test_old_checkpoint_does_not_resurrect_a_deleted_key():
             simulation.jump_wall_clock(2 * 86_400_000)
         assert None not in [record.value for record in cluster.topic("app-latest-changelog")[0].read()]
         assert "3" not in rows()
+
+
+@pytest.mark.parametrize("store", ["memory", "disk"])
+def test_restored_backup_never_catches_up_with_a_later_checkpoint(tmp_path, store):
+    with streamlog.open(tmp_path / "data", sync="off") as cluster:
+        cluster.create_topic("in", 2)
+        send(cluster, range(30))
+        counted(cluster, state_dir=tmp_path / "state", store=store)
+        cluster.backup(tmp_path / "backup")
+        send(cluster, range(300))
+        assert counted(cluster, state_dir=tmp_path / "state", store=store) == each(11)
+    with streamlog.open(tmp_path / "backup", sync="off") as cluster:
+        for first in range(0, 30, 6):
+            send(cluster, range(first, first + 6))
+            counted(cluster, state_dir=tmp_path / "state", store=store)
+        assert counted(cluster, state_dir=tmp_path / "state") == each(2)
