@@ -11,9 +11,20 @@ def is_change(headers: Headers) -> bool:
     return bool(headers) and "__op" in dict(headers)
 
 
+def is_truncation(headers: Headers) -> bool:
+    """Return whether a record removes all rows of a table."""
+    return ("__op", b"t") in headers
+
+
 def replaces_rows(headers: Headers) -> bool:
     """Return whether a record is an update, a delete or a truncation."""
-    return ("__op", b"u") in headers or ("__op", b"d") in headers or ("__op", b"t") in headers
+    return ("__op", b"u") in headers or ("__op", b"d") in headers or is_truncation(headers)
+
+
+def warn_of_truncation(subject: str) -> None:
+    """Warn that the latest rows of a table or topic include rows that a truncation has removed."""
+    message = "its source was truncated, but it keeps the earlier rows"
+    pitfalls.warn("table-ignores-truncation", subject, message, count=0)
 
 
 def warn_of_exported_history(records: list[Record]) -> None:

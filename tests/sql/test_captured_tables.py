@@ -102,6 +102,16 @@ def test_truncation_is_applied_or_reported(cluster, caplog):
     assert "table-ignores-truncation" in caplog.text
 
 
+def test_latest_arrow_rows_report_a_truncation(cluster, caplog):
+    send(cluster, "t", ({"id": 1}, {"n": 1}), headers=[("__op", b"c")])
+    cluster.topic("t").to_arrow(latest=True)
+    send(cluster, "t", ({}, None), headers=[("__op", b"t")])
+    cluster.topic("t").to_arrow()
+    assert "table-ignores-truncation" not in caplog.text
+    cluster.topic("t").to_arrow(latest=True)
+    assert "table-ignores-truncation" in caplog.text
+
+
 def test_undeclared_topic_has_the_types_of_the_table(cluster):
     types = {"price": "decimal:30,2", "at": "timestamptz", "day": "date", "logo": "binary", "ok": "boolean"}
     value = b'{"price":12345678901234567890.1,"at":"2026-01-02T03:04:05Z","day":"2026-01-02","logo":"AAE=","ok":1}'

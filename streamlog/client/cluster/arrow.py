@@ -35,6 +35,7 @@ from streamlog.columns import FIELDS, Columns
 from streamlog.errors import ConfigError, DeserializationError, UnsupportedOperationError
 from streamlog.errors.schemas import is_fault_of_record
 from streamlog.errors.wording import invalid_argument
+from streamlog.files.change_headers import is_truncation, warn_of_truncation
 from streamlog.record import Headers, TopicPartition
 from streamlog.values.inference import MIXED, Path, common_kind, kinds_of, nested_columns
 from streamlog.values.numbers import DECODER, ENCODER, paired_scalars
@@ -136,6 +137,8 @@ class TopicView:
     def _newest(self, parts: Iterable[Columns]) -> Newest:
         latest = LatestRecords(self._partitions)
         for part in parts:
+            if any(map(is_truncation, filter(None, part.headers or ()))):
+                warn_of_truncation(f"topic {part.topic!r}")
             identities = self._registered.identities(part) if self._registered else None
             latest.add(part, [value is not None for value in part.values or ()], identities=identities)
         return {

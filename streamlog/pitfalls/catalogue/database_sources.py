@@ -48,7 +48,7 @@ PITFALLS: tuple[Pitfall, ...] = (
     Pitfall(
         "table-ignores-truncation",
         "A captured table was truncated. A SQL table applies that only in pull queries of a topic with one "
-        "partition.",
+        "partition. `to_arrow(latest=True)` does not apply it.",
         "Capture the table again into a new topic, and empty it with `DELETE` in future.",
     ),
 )

@@ -98,9 +98,3 @@ def selected_table(
         message = f"it reads the rows of all tables in its topic, including {', '.join(sorted(tables))}"
         pitfalls.warn("table-mixes-sources", f"table {name}", message, count=0)
     return None
-
-
-def warn_of_truncation(name: str) -> None:
-    """Warn that a table keeps rows that a truncation has removed."""
-    message = "its source was truncated, but it keeps the earlier rows"
-    pitfalls.warn("table-ignores-truncation", f"table {name}", message, count=0)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from streamlog.client.cluster.latest import LatestRecords, selected_records, warn_of_missing_keys
 from streamlog.columns import Columns
+from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql.formats import object_keys
 from streamlog.sql.formats.column_decoders import Report, plain, report_losses, strings
 from streamlog.sql.functions.types import SqlType
@@ -55,7 +56,7 @@ def captured_rows(name: str, table: str, partitions: int, parts: Iterable[Column
         part = selected_records(part, [object_keys.table_of(key) == table for key in part.keys or ()])
         is_row = [key != truncation for key in part.keys or ()]
         if not all(is_row) and partitions > 1:
-            object_keys.warn_of_truncation(name)
+            warn_of_truncation(f"table {name}")
         elif not all(is_row):
             after = is_row[::-1].index(False)
             part = selected_records(part, [False] * (len(part) - after) + [True] * after)

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from streamlog.files.change_headers import warn_of_truncation
 from streamlog.sql import provenance, syntax
 from streamlog.sql.columns.topic_source import TopicSource
 from streamlog.sql.conversions import IGNORED, MISREAD, report_nulls
@@ -421,7 +422,7 @@ def _of_table(name: str, table: str) -> Callable[[Any], Any]:
     @read_only
     def of_table(record: Any) -> Any:
         if record.key == truncation:
-            object_keys.warn_of_truncation(name)
+            warn_of_truncation(f"table {name}")
             return None
         return (record.key, record.value) if object_keys.table_of(record.key) == table else None
 
