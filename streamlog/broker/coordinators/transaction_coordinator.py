@@ -148,6 +148,7 @@ class TransactionCoordinator(Coordinator):
             return self._end(turn, staged, pending, event)
         if staged.postponed:
             self._decide_postponed(turn, staged)
+            staged.catch_up()  # An abort must include the partition that was added last.
         if kind is MarkersWritten:
             self._note_markers(turn, staged, pending, event)
         elif kind is not InitProducerId or self._abort_previous(turn, staged, pending, event):

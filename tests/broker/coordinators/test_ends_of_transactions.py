@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+import streamlog
 from streamlog.broker.requests import api
 from streamlog.cluster.cluster import BrokerCluster
 from streamlog.cluster.coordinator_client import call_transaction
@@ -107,6 +108,32 @@ def test_only_the_last_transaction_state_of_a_turn_is_written(tmp_path: Path) ->
         assert cluster.broker.coordinators.transactions.next_deadline_ms() is None
     finally:
         cluster.close()
+
+
+@pytest.mark.parametrize("earlier", [0, 1])
+@pytest.mark.parametrize("count", [1, 2])
+def test_new_producer_aborts_the_records_of_its_own_turn(tmp_path: Path, earlier: int, count: int) -> None:
+    cluster = made(tmp_path)
+    try:
+        broker, old = cluster.broker, init(cluster)
+        fence = api.TransactionRequest("x", api.InitProducerId(60_000, cluster.metadata.new_producer_id()))
+        for number in range(count):
+            send = broker.call if number < earlier else broker.enqueue
+            send(api.Produce([("t", number, batch(old, b"old"))], transactional_id="x"))
+        identity = broker.call(fence)
+        unstable = [cluster.partition("t", number).view.first_unstable_offset for number in range(count)]
+        assert unstable == [-1] * count
+        for number in range(count):
+            identity = together(cluster, identity, batch(identity, b"new"), number)
+    finally:
+        cluster.close()
+    with (
+        streamlog.open(tmp_path, mode="r") as reopened,
+        reopened.consumer(isolation_level="read_committed", stop_at_end=True) as consumer,
+    ):
+        consumer.assign([("t", 0), ("t", 1)])
+        consumer.seek_to_beginning()
+        assert [record.value for record in consumer] == [b"new"] * count
 
 
 def test_aborts_retries_fencing_and_records_too_large(tmp_path: Path) -> None:
