@@ -126,6 +126,17 @@ def test_store_key_in_several_partitions_is_reported(cluster, look, key, expecte
     assert warned() == expected
 
 
+def test_change_by_augmented_assignment_is_written(cluster):
+    def hide(value):
+        value |= {"password": ""}
+
+    send(cluster, "signups", [{"id": 1, "password": "x"}], "id")
+    app = Streams(cluster, "shop")
+    app.stream("signups", value="json").peek(hide).to("public")
+    app.run(stop_at_end=True)
+    assert read(cluster, "public") == [{"id": 1, "password": ""}]
+
+
 @pytest.mark.parametrize("step", ["peek", "filter", "rekey"])
 def test_change_in_place_is_written(cluster, step):
     send(cluster, "signups", [{"id": 1, "password": "x"}, {"id": 2}], "id")

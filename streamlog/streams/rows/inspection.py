@@ -26,15 +26,22 @@ def _instructions(code: CodeType) -> Iterator[dis.Instruction]:
             yield from _instructions(instruction.argval)
 
 
+def _is_operator(step: dis.Instruction) -> bool:
+    """Return whether an instruction is a binary operator. Python 3.10 has a separate instruction for each."""
+    is_subscript = step.opname in ("BINARY_SUBSCR", "BINARY_SLICE") or step.argrepr == "[]"
+    return step.opname.startswith(("BINARY_", "INPLACE_")) and not is_subscript
+
+
+def _is_in_place(step: dis.Instruction) -> bool:
+    return step.opname.startswith("INPLACE_") or (step.opname == "BINARY_OP" and step.argrepr.endswith("="))
+
+
 def may_change_arguments(function: object) -> bool:
     """Return False only if a function certainly leaves its arguments as they are."""
     if not isinstance(function, FunctionType):
         return not any(function is getattr(builtins, name, None) for name in _READING)
     steps = list(_instructions(function.__code__))
-    if any(
-        step.opname in _CHANGING or (step.opname == "BINARY_OP" and step.argrepr.endswith("="))
-        for step in steps
-    ):
+    if any(step.opname in _CHANGING or _is_in_place(step) for step in steps):
         return True
     if not any(step.opname.startswith("CALL") and "INTRINSIC" not in step.opname for step in steps):
         return False
@@ -62,7 +69,7 @@ def unconverted_fields(function: object, fields: Collection[str], is_condition: 
         return []  # it compares the text on purpose
     computes = any(
         step.opname in ("COMPARE_OP", "UNARY_NOT")
-        or (step.opname == "BINARY_OP" and step.argrepr != "[]")
+        or _is_operator(step)
         or step.opname.endswith(("IF_TRUE", "IF_FALSE"))
         for step in steps
     )
