@@ -27,6 +27,8 @@ def fail(record):
 @pytest.mark.parametrize("enqueue", ["send", "schedule"])
 def test_one_trace_covers_a_request_a_retried_job_and_its_output(traces, kind, enqueue, tmp_path):
     flask = pytest.importorskip("flask")
+    if kind == "kafka":
+        pytest.importorskip("confluent_kafka", minversion="2.16")  # for its share consumer
     app = flask.Flask(__name__)
 
     @app.post("/orders")

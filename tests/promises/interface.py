@@ -147,7 +147,10 @@ def given_by(function: Any) -> Iterator[type]:
 
 def named_in(hint: Any) -> Iterator[type]:
     """Yield the library classes in a type hint, except configs, which are described by their options."""
-    is_own = isinstance(hint, type) and hint.__module__.startswith("streamlog")
+    is_class = isinstance(hint, type) and not typing.get_origin(
+        hint
+    )  # On Python 3.10, `list[int]` is a type.
+    is_own = is_class and hint.__module__.startswith("streamlog")
     if is_own and not (issubclass(hint, Exception) or hasattr(hint, "ROLE") or hint.__name__ in OPAQUE):
         yield hint
     for part in typing.get_args(hint):

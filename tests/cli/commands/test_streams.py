@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -97,7 +98,11 @@ def test_workers_share_the_work_and_are_restarted(program, signum):
         cluster.create_topic("lines", partitions=3)
         send(cluster, range(700))
     command = [sys.executable, "-m", "streamlog", "streams", "run", program, "--workers", "2"]
-    with subprocess.Popen(command, env=ENVIRONMENT, stderr=subprocess.PIPE, text=True) as owner:
+    with (
+        subprocess.Popen(command, env=ENVIRONMENT, stderr=subprocess.PIPE, text=True) as owner,
+        ExitStack() as cleanup,
+    ):
+        cleanup.callback(owner.kill)  # Otherwise a failure would wait for it forever.
         with streamlog.open("data", mode="r") as cluster:
             until(lambda: counted(cluster).get("all") == 700, seconds=60)
             workers = Path(f"/proc/{owner.pid}/task/{owner.pid}/children")

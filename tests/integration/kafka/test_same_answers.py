@@ -242,7 +242,7 @@ def records_that_are_refused(cluster: Cluster, name: str) -> Any:
             told(lambda: producer.send(name, b"x" * 6_000, key=b"k").result()),
             told(lambda: producer.send(name, b"x" * 2_000_000, key=b"k").result()),
             told(lambda: producer.send(name, "text")),
-            told(lambda: producer.send(name, b"", headers=[("a", "text")])),  # type: ignore[list-item]
+            told(lambda: producer.send(name, b"", headers=[("a", object())])),  # type: ignore[list-item]
             told(lambda: producer.send(name, b"", timestamp=-1)),
             told(lambda: producer.send_many(name, [(b"k", b"v"), 7])),
             told(lambda: producer.send("__consumer_offsets", b"", key=b"k").result()),

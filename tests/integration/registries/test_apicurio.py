@@ -6,7 +6,6 @@ Maven downloads the server once (100 MB). It keeps its data in memory and listen
 import re
 import shutil
 import subprocess
-import tarfile
 
 import pytest
 
@@ -31,8 +30,7 @@ def server(tmp_path_factory):
     artifact = f"-Dartifact=io.apicurio:apicurio-registry-app:{VERSION}:tar.gz:all"
     command = ["mvn", "-q", "-B", "dependency:copy", artifact, "-DoutputDirectory=."]
     subprocess.run(command, cwd=folder, check=True, timeout=jars.FETCH_SECONDS)
-    with tarfile.open(folder / f"{NAME}-all.tar.gz") as archive:
-        archive.extractall(folder, filter="data")
+    subprocess.run(["tar", "-xzf", f"{NAME}-all.tar.gz"], cwd=folder, check=True)
     options = [
         "-Xmx400m",
         "-XX:TieredStopAtLevel=1",
