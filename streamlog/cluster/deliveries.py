@@ -143,6 +143,8 @@ def overdue_error(key: Key, item: Item, now_ms: int, cluster: Leaders | None = N
     if now_ms < item.response_deadline_ms:
         return None
     hint = "" if cluster is None else cluster.timeout_hint
+    if item.error is not None and not is_leader_error(item.error):
+        hint = f"; its previous response: {item.error}"  # The deadline may have cut this attempt short.
     error = NetworkError(f"no response from the leader of {key[0]}-{key[1]} within {timeout_ms} ms{hint}")
     error.indefinite = True  # type: ignore[misc]
     return error

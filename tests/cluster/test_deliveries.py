@@ -52,6 +52,13 @@ def test_unanswered_request_fails_at_the_request_or_delivery_timeout() -> None:
         assert isinstance(error, NetworkError) and error.indefinite
 
 
+def test_unanswered_retry_reports_the_previous_response() -> None:
+    [item] = items_of()
+    item.request, item.sent_ms, item.error = Pending(None), 1_499, NotEnoughReplicasError("only one replica")
+    error = overdue_error(KEY, item, 1_500)
+    assert "only one replica" in str(error) and error.indefinite
+
+
 def test_delivery_timeout_error_includes_the_last_error() -> None:
     [item] = items_of()
     item.error, item.attempts = NotEnoughReplicasError("two of three"), 4

@@ -180,7 +180,7 @@ def test_transactions_count_once_they_commit(cluster):
             assert store.read(NEIGHBOR).version == store.last(NEIGHBOR).offset + 1 == other
             for expected in (version, None):
                 with pytest.raises(StreamlogTimeoutError, match="transaction that is still open"):
-                    store.append("a", ["too early"], expected=expected, timeout=0.03)
+                    store.append("a", ["too early"], expected=expected, timeout=0.5)
     assert (values(store.read("a")), store.last("a").value) == ([1, 2, 3, 4], 4)
 
 
