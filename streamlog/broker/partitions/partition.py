@@ -12,7 +12,7 @@ Invariants:
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, ClassVar, Final
 
 import msgspec
 
@@ -55,6 +55,9 @@ _encode_epochs = msgspec.msgpack.Encoder().encode
 
 class Partition(Watched):
     """A broker's replica of a partition. Only turns change it, but any thread may read `view`."""
+
+    is_hosted: ClassVar[bool] = True
+    """Whether a broker publishes the views. Otherwise they are read from its store."""
 
     __slots__ = (
         "topic",

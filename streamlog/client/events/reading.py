@@ -2,7 +2,8 @@
 
 A read stops at the high watermark, and must include every append that has returned. The leader's log has all of
 those, but the high watermark can be too low: that of a new leader, and the stored one that a read-only cluster
-sees. A read then waits until the key's records that were already in the log are below it.
+sees. A guest also sees the stored one if a replica has just failed, or if the owner does not respond. A read then
+waits until the key's records that were already in the log are below it.
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ def read_key(
 
 def _may_lag(backend: LogBackend, partition: Partition, view: ReplicaState) -> bool:
     """Return whether acknowledged records may be above a view's high watermark."""
-    if backend.directory.read_only:
+    if backend.directory.read_only or not partition.is_hosted:
         return True
     leadership = partition.leadership
     if leadership is None:

@@ -44,6 +44,8 @@ POLL_BUSY_MS: Final = 5
 class ReaderPartition(Partition):
     """A partition whose view is read from the store each time."""
 
+    is_hosted = False
+
     __slots__ = ("_cluster", "_known")
 
     def __init__(

@@ -10,8 +10,10 @@ import pytest
 
 import streamlog
 from streamlog import Record, connectors, serde
+from streamlog.client.cluster.internals import backend_of
 from streamlog.client.events import appending
 from streamlog.client.events.event_store import partition_of
+from streamlog.cluster import lifecycle
 from streamlog.errors import (
     ClosedError,
     ConcurrentTransactionsError,
@@ -205,6 +207,25 @@ def test_append_waits_for_an_open_transaction_on_its_key(cluster, monkeypatch, c
                 transaction.abort()
         assert isinstance(waiting.exception(), VersionConflictError) == commits
     assert values(store.read("a")) == ([1, 2] if commits else ["appended"])
+
+
+def test_guest_reads_its_append_although_the_owner_is_slow_to_confirm_it(tmp_path, monkeypatch):
+    with cluster_of_kind("guest", tmp_path, brokers=3) as guest:
+        store = accounts(guest, replication_factor=3)
+        store.append("a", [1])
+        reader = backend_of(guest).guest
+        partition = guest.topic("accounts")[partition_of(b"a", 2)]
+        lifecycle.crash(
+            reader.owner_here(), next(one for one in partition.replicas if one != partition.leader)
+        )
+        store.append("a", [2])
+        assert values(store.read("a")) == [1, 2]
+        store.append("a", [3])
+        ask, unanswered = reader._ask_watermarks, [[], []]
+        monkeypatch.setattr(
+            reader, "_ask_watermarks", lambda keys: unanswered.pop() if unanswered else ask(keys)
+        )
+        assert values(store.read("a")) == [1, 2, 3]
 
 
 @dataclass
