@@ -5,12 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import create_autospec
 
 import pytest
 
 import streamlog
 from streamlog import Cluster, Consumer, OffsetAndTimestamp, TopicPartition
 from streamlog.broker.requests import api
+from streamlog.client.consuming.offsets import OffsetLookup
 from streamlog.errors import ConfigError, NoOffsetForPartitionError, OffsetOutOfRangeError
 
 TP = TopicPartition("t", 0)
@@ -198,16 +200,18 @@ def test_4_by_duration_starts_at_now_minus_the_duration(cluster: Cluster) -> Non
     ]
 
 
-def test_4_by_duration_without_a_match_retries_on_each_poll(cluster: Cluster) -> None:
+def test_4_by_duration_without_a_match_retries_on_each_poll(cluster: Cluster, monkeypatch) -> None:
+    lookup = create_autospec(OffsetLookup.reset_offset, side_effect=OffsetLookup.reset_offset)
+    monkeypatch.setattr(OffsetLookup, "reset_offset", lookup)
     now_ms = time.time_ns() // 1_000_000
     send(cluster, now_ms - 7_200_000)
     for position in (None, 99):
         one = consumer(cluster, auto_offset_reset="by_duration:PT1H")
         if position is not None:
             one.seek(TP, position)
-        began = time.thread_time()
+        lookup.reset_mock()
         assert one.poll(0.2) == [] and one.poll(0) == []
-        assert time.thread_time() - began < 0.1, "waits instead of spinning"
+        assert 2 <= lookup.call_count < 20, "waits instead of spinning"
         before = cluster.topic("t")[0].high_watermark
         send(cluster, now_ms - 7_200_000, time.time_ns() // 1_000_000)
         assert [record.offset for record in one.poll(1)] == [before + 1], (
