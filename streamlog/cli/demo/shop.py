@@ -9,6 +9,7 @@ app-logs (source) --> logs --> search-index (a sink whose server is unavailable 
 
 from __future__ import annotations
 
+import logging
 import math
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
@@ -72,6 +73,11 @@ def validate(order: dict[str, Any]) -> dict[str, Any]:
     return order
 
 
+def is_unexpected(record: logging.LogRecord) -> bool:
+    """Return False for the report of an order that is invalid on purpose. The console shows its dead letter."""
+    return f"failed in map({validate.__name__})" not in record.getMessage()
+
+
 def with_customer(order: dict[str, Any], customer: dict[str, Any]) -> dict[str, Any]:
     return {**order, "tier": customer["tier"]}
 
@@ -95,6 +101,9 @@ class Shop:
 
     def __enter__(self) -> Self:
         with ExitStack() as stack:
+            logger = logging.getLogger("streamlog.streams")
+            logger.addFilter(is_unexpected)
+            stack.callback(logger.removeFilter, is_unexpected)
             self._create_topics()
             self._start(stack)
             stack.callback(self._begin_closing)
