@@ -53,7 +53,6 @@ class Context:
     def _new_worker(self, entry: CatalogueEntry, revision: int) -> QueryWorker:
         """Migrate a persistent query if necessary, and build the worker that runs it."""
         migrate(self.cluster, self.catalogue, self.planner, entry)
-        self.catch_up_queries.note_history(entry)
         return QueryWorker(self, entry, revision)
 
     def queries_behind(self, names: Sequence[str] | None) -> list[CatalogueEntry]:

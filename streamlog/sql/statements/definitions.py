@@ -166,6 +166,7 @@ def _start(
                     f"Run REBUILD {entry.name} to compute all rows again.",
                 )
                 pitfalls.warn("replaced-table-keeps-rows", subject, _EARLIER_ROWS, count=0, remedy=remedy)
+    context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
     if isinstance(persistent, NestedQuery) and persistent.is_unbounded:

@@ -177,6 +177,7 @@ def insert_query(context: Context, text: str, part: ScriptStatement, parameters:
     )
     context.set_policy(text, made, entry, policy)
     warn_of_deleted_input(context, entry)
+    context.catch_up_queries.note_history(entry)
     context.catalogue.put(name, entry)
     context.workers.start([entry])
     return done(f"created query {name}, which fills {target.name}")

@@ -110,6 +110,7 @@ def _repair(context: Context, text: str, statement: syntax.Control, entry: Catal
             state.accept(*Kind)
         else:
             state.rebuild(decision.allow_loss)
+    context.catch_up_queries.note_history(entry)
     context.catalogue.put(entry.name, entry)
     context.workers.start([entry])
 

@@ -32,9 +32,14 @@ def values(cluster, topic):
 
 @pytest.mark.parametrize("aggregate", ["LATEST_BY_OFFSET(n)", "MAX(n)"])
 @pytest.mark.parametrize("is_finite", [True, False])
-def test_lookup_in_a_computed_table_sees_each_version_after_downtime(tmp_path, aggregate, is_finite):
+@pytest.mark.parametrize("has_started", [True, False])
+def test_lookup_in_a_computed_table_sees_each_version_after_downtime(
+    tmp_path, aggregate, is_finite, has_started
+):
     pitfalls.take()
-    with streamlog.open(tmp_path) as cluster:
+    with streamlog.open(tmp_path) as cluster, pytest.MonkeyPatch.context() as patch:
+        if not has_started:  # The process exits before the queries commit their first offsets.
+            patch.setattr("streamlog.sql.context.Workers.start", lambda *_: None)
         cluster.sql(f"""
             CREATE STREAM changes (id INT, n INT) WITH (partitions=2);
             CREATE STREAM orders (customer INT, n INT) WITH (partitions=2);
@@ -94,3 +99,19 @@ def test_empty_or_wrong_result_has_a_warning(cluster, statements, name):
             producer.send("rows_", {"id": 1, "at": START // 1000, "ms": START + n * 60_000, "price": price})
     list(cluster.sql(statements))
     assert name in warned()
+
+
+@pytest.mark.parametrize(
+    "start", ["CREATE STREAM enriched AS", "CREATE STREAM enriched (n INT); INSERT INTO enriched"]
+)
+def test_lookup_in_a_table_that_was_computed_earlier_is_reported(cluster, start):
+    cluster.sql(f"""
+        CREATE STREAM changes (id INT, n INT) WITH (partitions=2);
+        CREATE STREAM orders (customer INT) WITH (partitions=2);
+        CREATE TABLE customers AS SELECT id, MAX(n) AS n FROM changes GROUP BY id;
+        INSERT INTO changes VALUES (1, 1);
+        INSERT INTO orders VALUES (1);
+        {start} SELECT c.n AS n FROM orders o JOIN customers c ON o.customer = c.id;
+    """)
+    [warning] = cluster.sql("SELECT * FROM enriched").warnings
+    assert "until this query was created" in warning.message
