@@ -29,6 +29,7 @@ IMPORT_ONLY_IN = {
             "config/options.py",
             "backends/kafka/options.py",
             "cli/commands/connect.py",
+            "cli/demo/shop.py",
             "cli/running.py",
             "connectors/log_handler.py",
             "testing/",
