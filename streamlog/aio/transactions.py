@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from typing_extensions import Self
 
     from streamlog.aio.producer import Producer
+    from streamlog.aio.waiting import LoopWaiter
     from streamlog.client.transactions.transaction import Transaction as BlockingTransaction
     from streamlog.record import TopicPartition
 
@@ -82,8 +83,7 @@ class Transaction(NeedsAsyncWith):
         entry = self._entry = Entry(queue, caller, self._consumer, waiter)
         queue.join(entry)
         try:
-            while (wait_ms := queue.wait_ms(entry)) is not None:
-                await waiter.park(wait_ms / 1000)
+            await self._wait_in_queue(entry, waiter)
             producer._transaction = self
             await producer._wait_for_transitions()
             await self._begin()
@@ -91,6 +91,10 @@ class Transaction(NeedsAsyncWith):
             await self._undo_begin(entry, error)
             raise
         return self
+
+    async def _wait_in_queue(self, entry: Entry, waiter: LoopWaiter) -> None:
+        while (wait_ms := self._queue.wait_ms(entry)) is not None:
+            await waiter.park(wait_ms / 1000)
 
     async def _undo_begin(self, entry: Entry, error: BaseException) -> None:
         """Let the next task begin, and rewind the consumer to the records that were polled for this one."""

@@ -13,7 +13,7 @@ import os
 import shutil
 from contextlib import closing
 from itertools import count
-from typing import Final
+from typing import BinaryIO, Final
 
 import msgspec
 
@@ -115,8 +115,12 @@ def _copy_if_present(source: str, destination: str) -> None:
     if os.path.exists(source):
         with open(source, "rb") as original, open(destination, "wb") as copied:
             shutil.copymode(source, destination)
-            end = used_bytes(original.fileno())
-            while copied.tell() < end and (block := original.read(1 << 20)):
-                copied.write(block)
+            _copy_used_bytes(original, copied)
             copied.flush()
             filesystem.sync_file(copied.fileno())
+
+
+def _copy_used_bytes(original: BinaryIO, copied: BinaryIO) -> None:
+    end = used_bytes(original.fileno())
+    while copied.tell() < end and (block := original.read(1 << 20)):
+        copied.write(block)

@@ -124,10 +124,14 @@ def _copy_state_stores(source: str, target: str) -> None:
             if has_checkpoints(store) or is_disk_store(unquote(folder), store):
                 continue
             with _state_store(target, folder) as copy:
-                entries = store.items()
-                while block := list(islice(entries, BLOCK_ENTRIES)):
-                    copy.write(block)
+                _copy_entries(store, copy)
         sync_directory(os.path.join(target, folder))
+
+
+def _copy_entries(store: StateStore, copy: StateStore) -> None:
+    entries = store.items()
+    while block := list(islice(entries, BLOCK_ENTRIES)):
+        copy.write(block)
 
 
 def _state_store(parent: str, folder: str) -> StateStore:

@@ -17,12 +17,15 @@ Invariants:
 from __future__ import annotations
 
 import atexit
-from collections.abc import Iterable
-from typing import Final
+from collections.abc import Iterable, Mapping
+from typing import TYPE_CHECKING, Final
 
 from streamlog.errors import ConfigError
 from streamlog.errors.wording import closest, plural
 from streamlog.runtime import WARNING, Logger, forks, new_process_lock
+
+if TYPE_CHECKING:
+    from streamlog.pitfalls.catalogue.pitfall import Pitfall
 
 LOGGER: Final = "streamlog.pitfalls"
 SUBJECTS_MAX: Final = 100
@@ -98,17 +101,23 @@ def log_totals() -> None:
         return
     from streamlog.pitfalls.catalogue import PITFALLS
 
-    messages = []
     with _lock:
-        for name, subjects in _counts.items():
-            pitfall = PITFALLS[name]
-            for subject, count in subjects.items():
-                if count.total > count.logged:
-                    count.logged = count.total
-                    affected = f"this warning has affected {plural(count.total, pitfall.unit)} in total"
-                    messages.append(f"{subject}: {affected} [{name}]")
+        messages = _new_totals(PITFALLS)
     for text in messages:
         Logger(LOGGER).log(WARNING, "%s", text)
+
+
+def _new_totals(pitfalls: Mapping[str, Pitfall]) -> list[str]:
+    """Return a message for each count that has grown, and mark it as logged. The caller holds the lock."""
+    messages = []
+    for name, subjects in _counts.items():
+        pitfall = pitfalls[name]
+        for subject, count in subjects.items():
+            if count.total > count.logged:
+                count.logged = count.total
+                affected = f"this warning has affected {plural(count.total, pitfall.unit)} in total"
+                messages.append(f"{subject}: {affected} [{name}]")
+    return messages
 
 
 atexit.register(log_totals)

@@ -131,18 +131,23 @@ def topic_messages(cluster: Any, registry: Registry, schema: Any, topic: str, is
     """Return the names of a schema's Protobuf messages that are among the first records of a topic."""
     if schema.type != "PROTOBUF" or topic not in cluster.topics:
         return []
-    groups, seen = list[Any](), 0
     with cluster.consumer(stop_at_end=True, isolation_level="read_committed") as consumer:
         partitions = [TopicPartition(topic, number) for number in range(len(cluster.topic(topic)))]
         consumer.assign(partitions)
         consumer.seek_to_beginning(partitions)
-        while not consumer.at_end and seen < _SAMPLE_RECORDS:
-            for part in consumer.poll_columns(max_records=_SAMPLE_RECORDS):
-                column, seen = part.keys if is_key else part.values, seen + len(part)
-                groups += registry.decoder.writers(column or (), part.headers, is_key)
+        groups = _sample_writers(consumer, registry, is_key)
     parsed: Any = registry.decoder.parsed(schema)
     names = {group.writer.codec.descriptor.full_name for group in groups if group.writer.indexes}
     return sorted(filter(parsed.indexes_of, names))
+
+
+def _sample_writers(consumer: Any, registry: Registry, is_key: bool) -> list[Any]:
+    groups, seen = list[Any](), 0
+    while not consumer.at_end and seen < _SAMPLE_RECORDS:
+        for part in consumer.poll_columns(max_records=_SAMPLE_RECORDS):
+            column, seen = part.keys if is_key else part.values, seen + len(part)
+            groups += registry.decoder.writers(column or (), part.headers, is_key)
+    return groups
 
 
 def latest_version(registry: Registry, subject: str) -> int:

@@ -574,15 +574,19 @@ class Environment:
             with _resizing:
                 self.pause(_resizing)
                 try:
-                    for _ in range(RESIZE_WAIT_MS_MAX):
-                        if self.is_idle:
-                            with map_size.candidates(self.location, 0, True) as sizes:
-                                return self._live_engine().set_mapsize(sizes[0])
-                        ThreadWaiter().wait(1)
+                    self._resize_when_idle()
                 finally:
                     self.resume()
         finally:
             self._readers.append(None)
+
+    def _resize_when_idle(self) -> None:
+        for _ in range(RESIZE_WAIT_MS_MAX):
+            if self.is_idle:
+                with map_size.candidates(self.location, 0, True) as sizes:
+                    self._live_engine().set_mapsize(sizes[0])
+                return
+            ThreadWaiter().wait(1)
 
 
 def _check_options(sync: str, disk_bytes_max: int | None) -> None:

@@ -58,11 +58,14 @@ def sync(descriptor: int, *folders: str) -> None:
 def write_again(file: str) -> None:
     """Write all of a file's contents to disk, including pages that the system has given up. Raises OSError."""
     with open(file, "r+b", buffering=0) as opened:
-        descriptor, position = opened.fileno(), 0
-        end = used_bytes(descriptor)
-        while position < end and (block := platform.pread(descriptor, _BLOCK_BYTES, position)):
-            position += platform.pwrite(descriptor, block, position)
-        filesystem.sync_data(descriptor)
+        _rewrite(opened.fileno())
+
+
+def _rewrite(descriptor: int) -> None:
+    position, end = 0, used_bytes(descriptor)
+    while position < end and (block := platform.pread(descriptor, _BLOCK_BYTES, position)):
+        position += platform.pwrite(descriptor, block, position)
+    filesystem.sync_data(descriptor)
 
 
 def check_store(path: str, read_only: bool, verify_file: Callable[[str], list[str]]) -> None:

@@ -41,21 +41,29 @@ def empty(cluster: Cluster, keeps_topics: bool) -> None:
                 f"cannot delete the topics, because group {in_use[0]!r} still has a consumer; close it, or "
                 "call reset(keep_topics=True) to leave it running"
             )
-        groups: list[Any] = [*map(cluster.consumer_group, cluster.groups)]
-        for group in [*groups, *map(cluster.share_group, cluster.share_groups)]:
-            if group.group_id not in in_use:
-                with suppress(GroupIdNotFoundError):  # it had members, but no offsets
-                    group.delete()
-        for topic in [cluster.topic(name) for name in cluster.topics if name != SCHEMAS_TOPIC]:
-            if keeps_topics:
-                for number in range(len(topic)):
-                    brokers_of(cluster).delete_records(topic.name, number, -1, is_forced=True)
-            else:
-                topic.delete()
+        _delete_groups(cluster, in_use)
+        _empty_topics(cluster, keeps_topics)
         if not keeps_topics and FLOW_TOPIC in brokers_of(cluster).topics:
             cluster.delete_topic(FLOW_TOPIC)
         if not keeps_topics and SCHEMAS_TOPIC in cluster.topics:
             _delete_subjects(cluster)
+
+
+def _empty_topics(cluster: Cluster, keeps_topics: bool) -> None:
+    for topic in [cluster.topic(name) for name in cluster.topics if name != SCHEMAS_TOPIC]:
+        if keeps_topics:
+            for number in range(len(topic)):
+                brokers_of(cluster).delete_records(topic.name, number, -1, is_forced=True)
+        else:
+            topic.delete()
+
+
+def _delete_groups(cluster: Cluster, in_use: list[str]) -> None:
+    groups: list[Any] = [*map(cluster.consumer_group, cluster.groups)]
+    for group in [*groups, *map(cluster.share_group, cluster.share_groups)]:
+        if group.group_id not in in_use:
+            with suppress(GroupIdNotFoundError):  # it had members, but no offsets
+                group.delete()
 
 
 def _delete_sql(cluster: Cluster) -> None:

@@ -178,7 +178,9 @@ class Admin:
         try:
             future = request(client)
             deadline_ms = clock.monotonic_ms() + self._connection.request_ms
-            while not wait([future], REFRESH_SECONDS).done:
+            while True:
+                if wait([future], REFRESH_SECONDS).done:
+                    break
                 if clock.monotonic_ms() >= deadline_ms:
                     raise self._connection.translated(KafkaError(KafkaError._TIMED_OUT), context, **facts)
                 with suppress(KafkaException):  # The request's own result reports any failure.

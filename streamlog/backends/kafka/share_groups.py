@@ -182,17 +182,8 @@ class KafkaShareGroups:
                 f"Kafka does not know the topics of share group {group_id!r} until a consumer has joined it"
             )
         config = ShareConsumerConfig(stop_at_end=True)
-        jobs: list[Job] = []
         with closing(self.join(group_id, topics, config, is_worker=False)) as member:
-            while not member.at_end:
-                delivery = member.exchange([(job, ACCEPT, 0) for job in jobs], config.max_poll_records)
-                if delivery.error is not None:
-                    raise delivery.error
-                jobs = [*delivery.jobs, *(job for job, _ in delivery.dead)]
-                count += len(jobs)
-                if not jobs:
-                    member.wait(1_000)
-        return count
+            return count + _accept_all(member, config.max_poll_records)
 
     def delete(self, group_id: str) -> None:
         own = self._own_options(group_id)
@@ -255,3 +246,18 @@ class KafkaShareGroups:
                 return
             del self._pools[key]
         pool.close()
+
+
+def _accept_all(member: KafkaShareMembership, max_poll_records: int) -> int:
+    """Acknowledge every remaining job, and return their number."""
+    jobs: list[Job] = []
+    count = 0
+    while not member.at_end:
+        delivery = member.exchange([(job, ACCEPT, 0) for job in jobs], max_poll_records)
+        if delivery.error is not None:
+            raise delivery.error
+        jobs = [*delivery.jobs, *(job for job, _ in delivery.dead)]
+        count += len(jobs)
+        if not jobs:
+            member.wait(1_000)
+    return count

@@ -142,7 +142,9 @@ def _exchange(
     try:
         poller.add(connection)  # type: ignore[arg-type]
         connection.queue(data)
-        while (left_ms := deadline_ms - runtime.clock.monotonic_ms()) > 0:
+        while True:
+            if (left_ms := deadline_ms - runtime.clock.monotonic_ms()) <= 0:
+                break
             connection.flush()
             poller.wait(left_ms)
             for answers in connection.receive(frames.decoder(frames.Answers)):

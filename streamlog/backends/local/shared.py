@@ -409,7 +409,9 @@ class SharedDirectory:
             deadline_ms = self.runtime.clock.monotonic_ms() + OPENING_MS_MAX
             if self.local is None or self._is_handing_over:
                 guest.greet_again()
-            while (local := self.local) is None or self._is_handing_over:
+            while True:
+                if (local := self.local) is not None and not self._is_handing_over:
+                    break
                 guest.check_usable()
                 if guest.was_refused_ownership:
                     raise needs_owner(guest, "accepting Kafka clients")

@@ -74,19 +74,24 @@ def _declaration(overrides: Mapping[str, str]) -> dict[str, str]:
 
 def _await_index(backend: LogBackend, name: str, *, is_started: bool) -> None:
     """Wait until the leaders have indexed the existing records. An earlier process may have left that unfinished."""
-    clock = backend.runtime.clock
     for number in range(len(backend.topic(name).partitions)):
         with suppress(*TRANSIENT_ERRORS):
             indexed, end_offset = index_progress(backend, name, number)
             if indexed < end_offset and not is_started:
                 backend.alter_topic(name, {EVENT_STORE: "true"})
                 is_started = True
+            _await_partition(backend, name, number, indexed, end_offset)
+
+
+def _await_partition(backend: LogBackend, name: str, number: int, indexed: int, end_offset: int) -> None:
+    """Wait until a partition is indexed up to `end_offset`, or its index stops growing."""
+    clock = backend.runtime.clock
+    deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
+    while indexed < end_offset and clock.monotonic_ms() < deadline_ms:
+        backend.runtime.waiter().wait(INDEX_POLL_MS)
+        before, indexed = indexed, index_progress(backend, name, number)[0]
+        if indexed > before:
             deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
-            while indexed < end_offset and clock.monotonic_ms() < deadline_ms:
-                backend.runtime.waiter().wait(INDEX_POLL_MS)
-                before, indexed = indexed, index_progress(backend, name, number)[0]
-                if indexed > before:
-                    deadline_ms = clock.monotonic_ms() + INDEX_STALLED_MS
 
 
 def _warn_of_missing_events(backend: LogBackend, name: str, *, is_converted: bool) -> None:

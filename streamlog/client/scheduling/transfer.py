@@ -123,14 +123,15 @@ class Transfer:
         offsets = unreadable(self._cluster, checkpoint.summary)
         claims = [claim for due in chosen for claim in due.claims]
         tombstones = checkpoint.tombstones + sum(value is None for _, value in claims)
+        jobs = {due.entry.key: due.job for due in chosen if due.job}
         with producer.transaction():
             confirm()
             sends = [producer.send(self._name, value, key, partition=0) for key, value in claims]
             changed = set(self._keys_of_others(checkpoint.position, {sent.result().offset for sent in sends}))
-            if any(due.entry.key in changed for due in chosen):
+            if not changed.isdisjoint(due.entry.key for due in chosen):
                 self._jobs_max = max(1, len(chosen) // 2)  # so that jobs which keep changing delay no others
                 raise OvertakenError
-            offsets |= self._enqueue(producer, {due.entry.key: due.job for due in chosen if due.job})
+            offsets |= self._enqueue(producer, jobs)
             enqueued = tuple((*target, offset) for target, offset in offsets.items())
             count = checkpoint.count - sum(
                 due.entry.is_waiting and due.claims[0][1] is None for due in chosen

@@ -403,15 +403,15 @@ class Host(Server):
         self, guest: guests.GuestFile, request: dict[str, Any], deadline_ms: int
     ) -> frames.Answers | None:
         """Ask one guest, again if it reconnects. Return None if the host closes first."""
-        number, waiter, asked = next(self._relay_numbers), self.runtime.waiter(), None
+        number, waiter = next(self._relay_numbers), self.runtime.waiter()
         received: list[frames.Answers] = []
 
         def on_answers(frame: frames.Answers) -> None:
             received.append(frame)
             waiter.set()
 
-        self._relayed[number] = on_answers
-        try:
+        def ask() -> frames.Answers | None:
+            asked = None
             while not received:
                 session = self._guests.get(guest.incarnation)
                 if self.closed:
@@ -425,5 +425,9 @@ class Host(Server):
                     self.later(partial(self.send, session, frames.Relayed(number, request)))
                 waiter.wait(RELAY_POLL_MS)
             return received[0]
+
+        self._relayed[number] = on_answers
+        try:
+            return ask()
         finally:
             del self._relayed[number]

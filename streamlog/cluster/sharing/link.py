@@ -439,14 +439,17 @@ class Link:
             self._poller.add(connection)
             connection.queue(frames.encode(self._client.hello()))
             connection.flush()
-            while not (self.closed or connection.is_broken):
-                self._attend(connection)
+            self._attend_until_broken(connection)
             rejection, self._rejection = self._rejection, None
             if rejection is not None:
                 raise rejection
             return self._connection is connection
         finally:
             self._disconnect(connection)
+
+    def _attend_until_broken(self, connection: Connection) -> None:
+        while not (self.closed or connection.is_broken):
+            self._attend(connection)
 
     def _attend(self, connection: Connection) -> None:
         is_ready = bool(self._poller.wait(TICK_MS))

@@ -22,7 +22,7 @@ from typing import Any, Final
 from streamlog.cluster.sharing import frames
 from streamlog.cluster.sharing.handlers import Handler, Workers, answers, encode_answers
 from streamlog.cluster.sharing.terms import check_version
-from streamlog.cluster.sharing.transport import Connection, Listener, Transport
+from streamlog.cluster.sharing.transport import Connection, Listener, Poller, Transport
 from streamlog.errors import UnsupportedVersionError
 from streamlog.runtime import ERROR, WARNING, Logger, Runtime, Task
 
@@ -240,9 +240,13 @@ class Server:
             if answer is not None:
                 poller.add(connection)
                 connection.queue(encode_answers(answer))
-                connection.flush()
-                while connection.is_blocked and poller.wait(ANSWER_MS_MAX):
-                    connection.flush()
+                _flush_all(connection, poller)
         finally:
             connection.close()
             poller.close()
+
+
+def _flush_all(connection: Connection, poller: Poller) -> None:
+    connection.flush()
+    while connection.is_blocked and poller.wait(ANSWER_MS_MAX):
+        connection.flush()

@@ -208,16 +208,19 @@ class Pipeline:
     def read_all(self) -> list[Any]:
         """Read and check all committed copies."""
         options = {"isolation_level": "read_committed", "stop_at_end": True, "default_api_timeout_ms": 5_000}
-        found: list[Any] = []
         with self._cluster.consumer(**options) as consumer:
             consumer.assign([(COPIES, number) for number in range(self._partitions)])
-            for _ in range(200):
-                records = consumer.poll(0.3)
-                found += records
-                self._workload._on_read(records)
-                self._checker().on_copies(records)
-                if consumer.at_end:
-                    break
+            return self._read_to_end(consumer)
+
+    def _read_to_end(self, consumer: Any) -> list[Any]:
+        found: list[Any] = []
+        for _ in range(200):
+            records = consumer.poll(0.3)
+            found += records
+            self._workload._on_read(records)
+            self._checker().on_copies(records)
+            if consumer.at_end:
+                break
         return found
 
     def _describe_open_transactions(self) -> str:
