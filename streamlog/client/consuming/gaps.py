@@ -22,6 +22,7 @@ class Gaps:
 
     Attributes:
         total: The number of records that it has missed.
+        are_expected: Whether deleted records go unreported, because the consumer only browses a topic.
     """
 
     def __init__(self, engine: ConsumerEngine) -> None:
@@ -29,6 +30,7 @@ class Gaps:
         group_id = self._config.group_id
         self._subject = "a consumer" if group_id is None else f"group {group_id!r}"
         self.total = self._taken = 0
+        self.are_expected = False
         self._reported: dict[tuple[TopicPartition, str], int] = {}
         """The end of the last gap, by partition and topic ID. Until a commit, a rebalance finds it again."""
         self._topics_read: set[str] = set()
@@ -68,7 +70,7 @@ class Gaps:
     def _report(self, assigned: AssignedPartition, position: int, log_start_offset: int, offset: int) -> None:
         key = assigned.tp, assigned.partition.topic_id
         position = max(position, self._reported.get(key, 0))
-        if position >= offset:
+        if position >= offset or self.are_expected:
             return
         self._reported[key] = offset
         self.total += offset - position

@@ -17,6 +17,7 @@ import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
 from streamlog.client.cluster.staleness import reject_recreated_topics
+from streamlog.client.consuming.consumer import engine_of
 from streamlog.client.events.reading import has_key_index, records_between
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 
@@ -100,6 +101,7 @@ class Scanner:
                 fetch_max_wait_ms=20,
             )
             reject_recreated_topics(self._consumer)
+            engine_of(self._consumer).gaps.are_expected = True
         return self._consumer
 
     def first_at(self, partitions: Iterable[int], timestamp: int) -> dict[int, int | None]:

@@ -13,6 +13,7 @@ import pytest
 
 import streamlog
 from streamlog.ui.browsing import search
+from streamlog.ui.browsing.scanning import Filter, Scanner
 from streamlog.ui.views import messages
 from tests.ui.consoles import Client
 from tests.waiting import until
@@ -65,6 +66,22 @@ def test_pages_list_every_match_once_in_time_order(
     for text, matches in FILTERS.items():
         records = all_pages(client, "/topics/t/messages?" + urlencode({"q": text, "from": start}))
         assert [json.loads(record["value"]) for record in records] == list(filter(matches, values)), text
+
+
+@pytest.mark.parametrize("text", ["", "Oulu", "WHERE n >= 0"])
+def test_paging_into_deleted_records_logs_no_warning(cluster, client, caplog, text):
+    cluster.create_topic("t", partitions=2)
+    with cluster.producer() as producer:
+        for n in range(400):
+            producer.send("t", json.dumps({"n": n, "city": "Oulu"}).encode(), partition=n % 2)
+    first = client.json("/topics/t/messages?" + urlencode({"q": text, "from": "oldest"}))
+    for number in range(2):
+        cluster.topic("t")[number].delete_records(195)
+    records = all_pages(client, first["search"]["next"])
+    assert sorted(json.loads(record["value"])["n"] for record in records) == list(range(390, 400))
+    with Scanner(cluster, "t", Filter.parse(text), streamlog.Cancellation()) as scanner:
+        assert [offset for offset, _ in scanner.scan({0: (100, 197)})[0]] == [195, 196]
+    assert "records-missed" not in caplog.text
 
 
 def test_seeking_by_offset_time_and_period(cluster: streamlog.Cluster, client: Client) -> None:
