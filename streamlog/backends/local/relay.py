@@ -142,7 +142,7 @@ def _exchange(
     try:
         poller.add(connection)  # type: ignore[arg-type]
         connection.queue(data)
-        while True:
+        while True:  # With a condition here, Ctrl-C could skip the cleanup on Python 3.13.
             if (left_ms := deadline_ms - runtime.clock.monotonic_ms()) <= 0:
                 break
             connection.flush()
