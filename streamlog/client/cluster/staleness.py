@@ -23,6 +23,7 @@ __all__ = [
     "CheckSchedule",
     "check_directory",
     "check_topics",
+    "expect_deleted_records",
     "reject_recreated_topics",
     "stale_topic_error",
     "topic_ids",
@@ -124,6 +125,11 @@ def check_topics(cluster: Cluster, ids: Mapping[str, str]) -> None:
 def reject_recreated_topics(consumer: Consumer) -> None:
     """Make an embedded cluster's consumer raise an error instead of continuing with a recreated topic."""
     engine_of(consumer).reads_recreated_topics = False
+
+
+def expect_deleted_records(consumer: Consumer) -> None:
+    """Make a consumer that only browses a topic skip deleted records without a warning."""
+    engine_of(consumer).gaps.are_expected = True
 
 
 def stale_topic_error(name: str, *, is_recreated: bool) -> UnknownTopicOrPartitionError:

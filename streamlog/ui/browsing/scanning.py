@@ -16,8 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from streamlog import Cancellation, Columns, Consumer, Record, TopicPartition
-from streamlog.client.cluster.staleness import reject_recreated_topics
-from streamlog.client.consuming.consumer import engine_of
+from streamlog.client.cluster.staleness import expect_deleted_records, reject_recreated_topics
 from streamlog.client.events.reading import has_key_index, records_between
 from streamlog.errors import OffsetOutOfRangeError, QueryCancelledError, SqlError, StreamlogError
 
@@ -101,7 +100,7 @@ class Scanner:
                 fetch_max_wait_ms=20,
             )
             reject_recreated_topics(self._consumer)
-            engine_of(self._consumer).gaps.are_expected = True
+            expect_deleted_records(self._consumer)
         return self._consumer
 
     def first_at(self, partitions: Iterable[int], timestamp: int) -> dict[int, int | None]:
