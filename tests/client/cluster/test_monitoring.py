@@ -111,6 +111,8 @@ def test_events_show_a_failover(tmp_path):
         new = partition.leader
         cluster.brokers[old].start()
         until(lambda: len(partition.isr) == 3)
+        # A guest sees the committed ISR before the owner adds the event.
+        until(lambda: any("joined" in one.message for one in cluster.events()))
         events = [one for one in cluster.events() if one.kind != "controller" and "fenced" not in one.message]
     assert [one.message for one in events[:4]] == [
         "topic orders was created",
