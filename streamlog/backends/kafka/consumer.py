@@ -494,6 +494,8 @@ class KafkaBackend:
 
 def _advance_to(assigned: AssignedPartition, offset: int) -> None:
     """Advance to an offset, skipping transaction markers and deleted records."""
+    if assigned.end_offset is not None:
+        offset = min(offset, assigned.end_offset)  # `stop_at_end` has not delivered any later records
     if offset > assigned.fetch_offset:
         assigned.fetch_offset = offset
         if not assigned.buffered:

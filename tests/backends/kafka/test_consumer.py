@@ -91,6 +91,33 @@ def test_resuming_at_the_end_of_a_partition_skips_no_record(monkeypatch: pytest.
             assert len(records) == 2 * len(tps)
 
 
+def test_stop_at_end_leaves_later_records_for_the_next_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    """librdkafka can deliver a later record together with the end-of-partition event that follows it."""
+    tps = [TopicPartition("orders", number) for number in range(2)]
+    on_event, ends = KafkaBackend._on_event, {}
+
+    def note_end(backend: KafkaBackend, assigned: Any, event: KafkaError, offset: int) -> None:
+        if event.code() == KafkaError._PARTITION_EOF:
+            ends[assigned.tp] = offset
+        on_event(backend, assigned, event, offset)
+
+    monkeypatch.setattr(KafkaBackend, "_on_event", note_end)
+    monkeypatch.setattr(KafkaBackend, "pause", lambda *_: None)  # an early pause would discard the event
+    with streamlog.open(":memory:") as cluster, cluster.producer() as producer:
+        cluster.create_topic("orders", partitions=2)
+        for tp in tps:
+            producer.send("orders", b"first", partition=tp.partition).result()
+        with streamlog.connect(f"kafka://{cluster.listen().bootstrap_servers}") as connected:
+            with connected.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
+                assert [record.value for record in consumer] == [b"first"] * 2
+                for tp in tps:
+                    producer.send("orders", b"later", partition=tp.partition).result()
+                until(lambda: consumer.poll(0) or ends == dict.fromkeys(tps, 2))
+                consumer.commit()
+        with cluster.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
+            assert [record.value for record in consumer] == [b"later"] * 2
+
+
 def test_member_tolerates_assignment_of_a_deleted_partition(monkeypatch: pytest.MonkeyPatch) -> None:
     given = []
 
