@@ -108,7 +108,8 @@ def test_stop_at_end_leaves_later_records_for_the_next_run(monkeypatch: pytest.M
         for tp in tps:
             producer.send("orders", b"first", partition=tp.partition).result()
         with streamlog.connect(f"kafka://{cluster.listen().bootstrap_servers}") as connected:
-            with connected.consumer_group("billing", ["orders"]).consumer(stop_at_end=True) as consumer:
+            group = connected.consumer_group("billing", ["orders"])
+            with group.consumer(stop_at_end=True) as consumer:
                 assert [record.value for record in consumer] == [b"first"] * 2
                 for tp in tps:
                     producer.send("orders", b"later", partition=tp.partition).result()
