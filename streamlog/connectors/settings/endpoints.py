@@ -158,7 +158,10 @@ def name_in(cluster: Cluster, source: str, target: str) -> str:
         return name  # the target does not exist, so the short name belongs to another path
     if (base := _base_name(source, target)) in known:
         short = base
-    if short not in known or name in known:
+    if name in known:
+        return name
+    if short not in known:
+        _warn_of_moved_database(source, target, known)
         return name
     if identifies_endpoint:
         return short
@@ -214,6 +217,23 @@ def _name_of_spelling(cluster: Cluster, source: str, target: str) -> str | None:
     }
     paths = path, relative, f"./{relative}", os.path.abspath(path)
     return next((name for one in paths if (name := name_for(_SQLITE + one, target)) in known), None)
+
+
+def _warn_of_moved_database(source: str, target: str, known: set[str]) -> None:
+    """Warn if one of the topic's `known` connectors has read a SQLite file of this name from another path.
+
+    The position is not adopted, because a different database would then lose rows.
+    """
+    if not source.startswith(_SQLITE):
+        return
+    file_name, topic = os.path.basename(_named(source)), _named(target)
+    same_file = re.compile(rf"sqlite-(.*-)?{re.escape(_short_name([file_name, topic]))}(-[0-9a-f]{{8}})*")
+    if earlier := min(filter(same_file.fullmatch, known), default=None):
+        message = (
+            f"{shown(source)} is imported from the start, although connector {earlier!r} may have imported "
+            "the same database from another path"
+        )
+        pitfalls.warn("import-starts-over", f"topic {topic!r}", message, count=0)
 
 
 def _short_name(places: list[str]) -> str:

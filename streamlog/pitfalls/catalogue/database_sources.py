@@ -35,6 +35,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         "To copy all changes, import it into a new topic with `--table NAME` (`table` in a configuration file).",
     ),
     Pitfall(
+        "import-starts-over",
+        "`connect` identifies a SQLite database by its path, so the topic receives a moved database's rows twice.",
+        "If it is the same database, import it into a new topic with a relative path, which survives a move.",
+    ),
+    Pitfall(
         "import-keeps-old-rows",
         "Rows of an imported table without a primary key were updated or deleted, and the topic keeps their old "
         "versions.",

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 import streamlog
-from streamlog import connectors
+from streamlog import connectors, pitfalls
 from streamlog.errors import IllegalStateError
 from tests import waiting
 
@@ -98,9 +98,43 @@ def test_relocated_project_resumes(copy, how, prefix):
     assert sorted(Path("out.csv").read_text().split()) == ["1", "2", "3", "4", "id"]
 
 
-def test_sqlite_path_may_be_spelled_differently(copy):
-    with closing(sqlite3.connect("a.db")) as database:
+def create_database(path):
+    with closing(sqlite3.connect(path)) as database:
         database.executescript("CREATE TABLE t (id INTEGER PRIMARY KEY); INSERT INTO t VALUES (1)")
+
+
+@pytest.mark.parametrize("flags", [(), ("--table", "t"), ("--all-tables",)])
+@pytest.mark.parametrize(("how", "file"), [(os.rename, "a.db"), (shutil.copytree, "my shop.db")])
+def test_sqlite_database_at_a_new_path_is_reported(cli, how, file, flags):
+    def warns():
+        pitfalls.take()  # a process logs each warning only once
+        result = cli("connect", f"sqlite:///{Path.cwd().as_posix()}/{file}", "t", *flags)
+        assert result.code == 0
+        return "[import-starts-over]" in result.err
+
+    create_database(file)
+    assert not warns()
+    relocate(how)
+    assert [warns(), warns()] == [True, False]
+
+
+def test_sqlite_database_with_a_relative_path_resumes_after_a_move(copy):
+    create_database("a.db")
+    assert copy("sqlite:///a.db", "t", "--table", "t") == 1
+    relocate(os.rename)
+    assert copy("sqlite:///a.db", "t", "--table", "t") == 0
+
+
+def test_other_sqlite_files_and_topics_are_not_reported(cli, copy):
+    for path, topic in (("data.db", "t"), ("a.db", "t"), ("sales/a.db", "u")):
+        create_database(path)
+        assert copy(f"sqlite:///{path}", topic, "--table", "t") == 1
+    assert cli("topics", "delete", "t", "--yes").code == 0
+    assert copy("sqlite:///sales/a.db", "t", "--table", "t") == 1
+
+
+def test_sqlite_path_may_be_spelled_differently(copy):
+    create_database("a.db")
     counts = [
         copy(f"sqlite:///{at}a.db", "t", f"sqlite:///{at}b.db", "--all-tables") for at in ("", "./", "{}/")
     ]
