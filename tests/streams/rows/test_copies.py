@@ -124,6 +124,16 @@ def test_immutable_and_uncopyable_values_are_used_as_they_are(copied, value):
     assert copied({"a": [value]})["a"][0] is value
 
 
+def test_fields_do_not_revert_to_their_defaults(copied):
+    @dataclasses.dataclass
+    class Total:
+        cents: int = 0
+
+    copy = copied(Total(5))
+    copy.cents += 1
+    assert (copy.cents, vars(copy)) == (6, {"cents": 6})
+
+
 def test_slot_without_a_value_stays_empty(copied):
     value = Slotted([])
     del value.items
