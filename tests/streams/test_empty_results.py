@@ -170,14 +170,20 @@ def test_csv_cells_have_their_type_or_a_warning(cluster, build, expected):
 
 
 @pytest.mark.parametrize(
-    ("prices", "expected"), [(["9.50", "100.00"], ["numbers-ordered-as-text"]), (["00120", "90100"], [])]
+    ("strings", "expected"),
+    [
+        (["9.50", "100.00"], ["numbers-ordered-as-text"]),
+        (["00120", "90100"], []),
+        (["12/31/2025", "01/01/2026"], ["dates-compared-as-text"]),
+        (["2025/12/31", "2026/01/01"], []),
+    ],
 )
-def test_numbers_that_are_ordered_as_text_are_reported(prices, expected):
+def test_numbers_and_dates_that_are_ordered_as_text_are_reported(strings, expected):
     app = Streams(":memory:", "shop")
-    app.stream("sales", value="json").group_by_key().aggregate("highest", max_(col.price))
+    app.stream("sales", value="json").group_by_key().aggregate("highest", max_(col.field))
     with TopologyDriver(app, partitions={"sales": 2}) as driver:
-        for price in prices:
-            driver.send("sales", {"price": price}, key="tea")
+        for string in strings:
+            driver.send("sales", {"field": string}, key="tea")
     assert warned() == expected
 
 

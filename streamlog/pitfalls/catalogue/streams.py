@@ -109,6 +109,11 @@ PITFALLS: tuple[Pitfall, ...] = (
         'Convert them, as in `lambda row: Decimal(row["price"])`, or in SQL `CAST(price AS DECIMAL(18, 2))`.',
     ),
     Pitfall(
+        "dates-compared-as-text",
+        'Strings of dates that are not ISO 8601 are sorted and compared as text: "12/01/2025" after "01/25/2026".',
+        "Convert the dates with `datetime.strptime`, or in SQL with a call such as `PARSE_DATE(day, 'MM/dd/yyyy')`.",
+    ),
+    Pitfall(
         "input-older-than-retention",
         "An application reads records that are older than their topic's retention time, so some may be "
         "deleted before they are read.",

@@ -18,7 +18,12 @@ from msgspec.structs import replace
 
 from streamlog.sql import syntax
 from streamlog.sql.columns.scope import CompiledExpression
-from streamlog.sql.columns.time_strings import is_time_string, normalized_parameter, normalized_time
+from streamlog.sql.columns.time_strings import (
+    check_compared_string,
+    is_time_string,
+    normalized_parameter,
+    normalized_time,
+)
 from streamlog.sql.functions.timestamps import to_moment, to_ms, to_timestamp
 from streamlog.sql.functions.types import (
     ANY,
@@ -150,6 +155,15 @@ class Coercion:
         if not times or not semantics.compares_time_strings:
             return operands
         return list(map(self._as_time, nodes, operands))
+
+    def check_ordered(
+        self, nodes: Sequence[syntax.Expression], operands: Sequence[CompiledExpression]
+    ) -> None:
+        """Warn if strings are ordered against a constant date that does not start with its year."""
+        if all(operand.type.name in ("STRING", ANY) for operand in operands):
+            for constant in map(self._written, nodes):
+                if isinstance(constant, str) and not constant[:4].isdigit():
+                    check_compared_string(constant)
 
     def _written(self, node: syntax.Expression) -> SqlValue:
         """Return the value of a literal or parameter. Unlike `Compiler.constant`, this allows rebinding it."""

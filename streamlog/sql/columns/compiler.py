@@ -243,6 +243,8 @@ class Compiler:
         call = f"{self.value(OPERATORS[sign])}({{}}, {{}})".format
         if sign in _SIGNS:
             self._check_comparable(node, left.type, right.type)
+            if sign not in ("=", "<>"):
+                self.coercion.check_ordered(nodes, both)
             if sign in ("=", "<>") and node.semantics.nan_equals_nan and all(map(_can_be_nan, nodes, both)):
                 equal = f"{'not ' * (sign == '<>')}{self.value(equal_doubles)}({{}}, {{}})"
                 return self._made(both, equal.format, BOOLEAN)
@@ -363,7 +365,9 @@ class Compiler:
         return CompiledExpression(f"({source})", BOOLEAN, bool(nulls))
 
     def between(self, node: syntax.Between) -> CompiledExpression:
-        operand, low, high = self.coercion.compared((node.operand, node.low, node.high), node.semantics)
+        nodes = node.operand, node.low, node.high
+        operand, low, high = operands = self.coercion.compared(nodes, node.semantics)
+        self.coercion.check_ordered(nodes, operands)
         for limit in (low, high):
             self._check_comparable(node, operand.type, limit.type)
         if _is_same_kind(operand.type, low.type) and _is_same_kind(operand.type, high.type):

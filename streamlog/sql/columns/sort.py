@@ -44,7 +44,7 @@ def ordered(columns: Sequence[Column], how: Sequence[syntax.Order]) -> list[int]
     for column, order in reversed(list(zip(columns, how, strict=True))):
         kinds = set(map(type, representatives(column)))
         if str in kinds:
-            check_numbers_in_strings(column, order)
+            check_string_order(column, order)
         nulls, nans = [], []
         if NoneType in kinds:
             nulls = [row for row in rows if column[row] is None]
@@ -61,8 +61,8 @@ def ordered(columns: Sequence[Column], how: Sequence[syntax.Order]) -> list[int]
     return rows
 
 
-def check_numbers_in_strings(column: Column, order: syntax.Order) -> None:
-    """Warn if a sort key has numbers that are stored as strings, unless it is a cast to STRING."""
+def check_string_order(column: Column, order: syntax.Order) -> None:
+    """Warn if a sort key has numbers or dates that are stored as strings, unless it is a cast to STRING."""
     key = order.expression
     if not isinstance(key, syntax.Cast):
         check_text_order(f"ORDER BY {key.name}" if isinstance(key, syntax.Name) else "ORDER BY", column)

@@ -14,8 +14,10 @@ from datetime import date, timedelta
 from functools import lru_cache
 from typing import Final
 
+from streamlog import pitfalls
 from streamlog.sql.functions.timestamps import to_timestamp
 from streamlog.sql.typedefs import SqlValue
+from streamlog.streams.rows.text_order import is_non_iso_date
 
 _DATE_CHARS: Final = 10
 _ISO: Final = re.compile(
@@ -30,9 +32,21 @@ def is_time_string(value: object) -> bool:
     return isinstance(value, str) and _ISO.fullmatch(value) is not None
 
 
+def check_compared_string(value: str) -> None:
+    """Warn if a string that is compared as text is a date."""
+    if is_non_iso_date(value):
+        message = f"{value!r} is not in ISO 8601 format, so it is compared as text"
+        pitfalls.warn("dates-compared-as-text", "a comparison in SQL", message, count=0)
+
+
 def normalized_time(value: SqlValue) -> SqlValue:
     """Normalize the timestamp that a string starts with. Return any other value unchanged."""
-    if not isinstance(value, str) or len(value) <= _DATE_CHARS:
+    if not isinstance(value, str):
+        return value
+    if value[4:5] != "-":
+        check_compared_string(value)
+        return value
+    if len(value) <= _DATE_CHARS:
         return value
     if _WHOLE_SECONDS.fullmatch(value):
         return value.removesuffix("Z")

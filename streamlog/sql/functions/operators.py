@@ -11,6 +11,7 @@ from datetime import date, datetime, time, timedelta
 from decimal import ROUND_DOWN, Context, Decimal
 from typing import Any, Final
 
+from streamlog.sql.conversions import report_nulls
 from streamlog.sql.functions.identity import written_out
 from streamlog.sql.functions.like import like_pattern
 from streamlog.sql.functions.limits import check_length
@@ -47,12 +48,21 @@ def _comparable(left: SqlValue, right: SqlValue) -> tuple[SqlValue, SqlValue]:
     return left, right
 
 
+def _report_invalid_time(operation: str, left: SqlValue, right: SqlValue) -> None:
+    """Count the string operand that could not be converted to a date or time, if there is one."""
+    if isinstance(left, str) or isinstance(right, str):
+        report_nulls(f"{operation} with a date or time", 1, left if isinstance(left, str) else right)
+
+
 def _comparing(compare: Callable[[SqlValue, SqlValue], bool]) -> Callable[[SqlValue, SqlValue], bool | None]:
     def operate(left: Any, right: Any) -> bool | None:
         try:
             return compare(*_comparable(left, right))
-        except (TypeError, ValueError, OverflowError):
-            return None  # Undeclared columns can hold incomparable values or invalid dates.
+        except ValueError:
+            _report_invalid_time("a comparison", left, right)
+        except (TypeError, OverflowError):
+            pass  # Undeclared columns can hold incomparable values.
+        return None
 
     return operate
 
@@ -110,6 +120,7 @@ def _moved(left: SqlValue, right: SqlValue, sign: int) -> SqlValue:
         if isinstance(left, Months) and isinstance(right, Months):
             return Months(left.count + sign * right.count)
     except (ValueError, OverflowError):
+        _report_invalid_time("arithmetic", left, right)
         return None
     return _numbers(left, right, operator.add if sign > 0 else operator.sub)
 
@@ -119,6 +130,7 @@ def _apart(left: SqlValue, right: SqlValue) -> timedelta | int | None:
     try:
         first, other = to_moment(left), to_moment(right)
     except (ValueError, TypeError, OverflowError):
+        _report_invalid_time("arithmetic", left, right)
         return None
     if isinstance(first, datetime) or isinstance(other, datetime):
         return to_timestamp(first) - to_timestamp(other)

@@ -24,6 +24,7 @@ from streamlog.values.times import timestamp_of, without_date_zone
 EPOCH: Final = datetime(1970, 1, 1)
 _MS: Final = timedelta(milliseconds=1)
 _INTERVAL_CHARS_MAX: Final = 200
+_is_numeric_date: Final = re.compile(r"\d{4}[-/.]W?\d\d?[-/.]\d\d?").fullmatch
 
 
 class Months(msgspec.Struct, frozen=True, order=True):
@@ -33,7 +34,9 @@ class Months(msgspec.Struct, frozen=True, order=True):
 
 
 def to_moment(value: SqlValue) -> date:
-    """Convert a value to a `date` if it is a date or a date-only string, and to a `datetime` otherwise.
+    """Convert a value to a `date` if it is one or a string such as '2026-01-05', and to a `datetime` otherwise.
+
+    All strings of one format get the same type, because a date and a timestamp are different grouping keys.
 
     Raises:
         ValueError: A string is not a valid date or timestamp.
@@ -41,7 +44,7 @@ def to_moment(value: SqlValue) -> date:
     """
     if isinstance(value, date):
         return value
-    if isinstance(value, str) and (len(value) == 10 or without_date_zone(value) != value):
+    if isinstance(value, str) and (_is_numeric_date(value) or without_date_zone(value) != value):
         return to_date(value)
     return to_timestamp(value)
 

@@ -1,4 +1,4 @@
-"""Warn when numbers that are stored as strings are ordered as text."""
+"""Warn when numbers or dates that are stored as strings are ordered as text."""
 
 from __future__ import annotations
 
@@ -8,22 +8,55 @@ from itertools import pairwise
 from typing import Final
 
 from streamlog import pitfalls
+from streamlog.values.times import parse_timestamp
 
 SAMPLE_VALUES: Final = 32
+_DATE_ORDERS: Final = ("dmy", "mdy")
 _is_number: Final = re.compile(r"-?\d+(\.\d+)?").fullmatch
+_may_be_date: Final = re.compile(r"\d\d?[-/ ]|\d\d?\. ?\d\d?\. ?\d{4}|\d{4}[/.]|[A-Za-z]{3,9}[.,]? \d").match
+"""A fast test that rejects ISO 8601, version numbers and most other text."""
+
+
+def is_non_iso_date(value: str) -> bool:
+    """Return whether a string is a date or timestamp in a form such as 01/25/2026 or 25 Jan 2026."""
+    return bool(_may_be_date(value)) and any(parse_timestamp(value, order) for order in _DATE_ORDERS)
 
 
 def check_text_order(subject: object, *columns: Sequence[object]) -> None:
-    """Warn if the first values of the columns are all strings of numbers, and their order as text is wrong."""
+    """Warn if the columns start with strings of numbers or dates, and their order as text is wrong."""
     strings: list[str] = []
     for column in columns:
         for value in column[:SAMPLE_VALUES]:
             if type(value) is str and _is_number(value):
                 strings.append(value)
             elif value is not None:
+                if type(value) is str and is_non_iso_date(value):
+                    _check_dates(subject, columns)
                 return
     for lower, higher in pairwise(sorted(strings)):
         if float(lower) > float(higher):
             message = f"it orders numbers that are stored as strings, so {higher!r} is greater than {lower!r}"
             pitfalls.warn("numbers-ordered-as-text", str(subject), message, count=0)
             return
+
+
+def _check_dates(subject: object, columns: Sequence[Sequence[object]]) -> None:
+    """Warn if dates are out of order as text, whichever of day and month comes first.
+
+    Neighboring records usually have the same date, so the sample is spread over each column.
+    """
+    sample = [
+        value for column in columns for value in (*column[:: len(column) // SAMPLE_VALUES + 1], *column[-1:])
+    ]
+    strings = sorted({value for value in sample if type(value) is str and is_non_iso_date(value)})
+    example = None
+    for order in _DATE_ORDERS:
+        times = [time.replace(tzinfo=None) for text in strings if (time := parse_timestamp(text, order))]
+        if len(times) == len(strings):
+            position = next((at for at, (time, other) in enumerate(pairwise(times)) if time > other), None)
+            if position is None:
+                return
+            example = f"{strings[position + 1]!r} is greater than {strings[position]!r}"
+    if example is not None:
+        message = f"it orders dates that are stored as strings, so {example}"
+        pitfalls.warn("dates-compared-as-text", str(subject), message, count=0)
