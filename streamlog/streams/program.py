@@ -85,6 +85,10 @@ class Program:
             {} if options.dead_letters is None else {options.dead_letters: None}
         )
         """The topics to create if missing, and their partition counts (None: as the widest input)."""
+        self.table_nodes: set[Node] = set()
+        """The steps that emit table updates."""
+        self.table_outputs: set[str] = set()
+        """The topics to which such steps are written unchanged."""
         self.table_topics: set[str] = set()
         """The inputs that SQL has declared as tables."""
         self.table_inputs: set[str] = set()
@@ -177,6 +181,7 @@ class Program:
     ) -> AnyTable:
         """Wrap the output of a node that emits table updates in a `Table`."""
         key_format.compare()
+        self.table_nodes.add(node)
         return Table(self, node, key_format, value_format, windows, results)
 
     def grouped(

@@ -649,6 +649,8 @@ class Stream(SuggestsNames, Generic[K, V]):
         self.program.add(node)
         if isinstance(topic, str):
             self.program.outputs.setdefault(topic, partitions)
+            if self.node in self.program.table_nodes:
+                self.program.table_outputs.add(topic)
 
     def to_table(self, store: str | None = None, value: object = None) -> Table[K, V]:
         """Keep the latest value of each key. A record whose value is None deletes its key.

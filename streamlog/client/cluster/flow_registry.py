@@ -55,6 +55,8 @@ class Component(msgspec.Struct, frozen=True, kw_only=True):
     """The consumer group that it reads with. The description is ignored once the group has been deleted."""
     inputs: tuple[str, ...] = ()
     outputs: tuple[str, ...] = ()
+    tables: tuple[str, ...] = ()
+    """The outputs in which a record replaces the earlier one with its key."""
     dead_letters: str | None = None
     internal: tuple[str, ...] = ()
     steps: tuple[FlowStep, ...] = ()

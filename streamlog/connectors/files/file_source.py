@@ -380,7 +380,11 @@ class FileSource:
             if not may_have_more:
                 continue
             if path in listing:
-                remedy = "Rows replace those with the same key. Delete the rows that the new file lacks"
+                remedy = (
+                    "In SQL, declare the topic with CREATE TABLE and a PRIMARY KEY, or queries also read the "
+                    "earlier rows. Tables and database sinks keep the latest row of each key. Delete the rows "
+                    "that the new file lacks"
+                )
                 pitfalls.warn(
                     "log-lines-lost",
                     f"{path} was replaced or truncated after {size} bytes were read",

@@ -66,7 +66,8 @@ PITFALLS: tuple[Pitfall, ...] = (
     ),
     Pitfall(
         "query-reads-history",
-        "A query reads an undeclared topic with updated or deleted database rows.",
+        "A query reads the earlier versions of rows in an undeclared topic that is compacted, or that holds a "
+        "streams table or a database table.",
         "Declare the source table with `CREATE TABLE name (id BIGINT PRIMARY KEY, ...) WITH (kafka_topic='topic')`. "
         "For the history, write `FROM TOPIC 'topic'`.",
     ),

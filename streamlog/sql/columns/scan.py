@@ -123,9 +123,9 @@ class Scan:
             consumer.assign(partitions)  # This fixes the end offsets, so it precedes the lookups.
             wanted = self._offsets(consumer, partitions)
             fields = fields | {"timestamp"} if checks_times else fields
-            fields = fields | {"headers"} if self._history.is_active else fields
-            for part in topic.without_copies(read_ranges(consumer, wanted, {*fields, COPY_HEADERS}), fields):
-                self._history.inspect(part)
+            fields = fields | self._history.fields
+            parts = topic.without_copies(read_ranges(consumer, wanted, {*fields, COPY_HEADERS}), fields)
+            for part in self._history.inspected(parts):
                 if checks_times:
                     part = _between_times(part, times[0][0], times[-1][1])
                 if len(part):

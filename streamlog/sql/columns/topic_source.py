@@ -147,12 +147,14 @@ class TopicSource:
         self._make_consumer, self._nonce = make_consumer, nonce
         self.is_declared = layout is not None
         """Whether the column types were declared rather than inferred."""
+        self.has_definition = False
+        """Whether a stream or table, even one without a column list, states how to read the topic."""
         self.is_sample = False
         """Whether the columns were inferred from only some of the records."""
         self.keeps_copies = False
         """Whether resent dead letters are rows in addition to their originals."""
         self.first_change: tuple[bytes | None, Headers] | None = None
-        """The key and headers of the first sampled row of a database table, if the topic is undeclared."""
+        """The key and headers of the first sampled row of a database table."""
         self._text_columns: dict[str, str] = {}
         """The field of each hidden column that holds unparsed CSV cells."""
         self._inference = Inference(remembered, semantics)
@@ -227,7 +229,7 @@ class TopicSource:
         if self.is_declared:
             return list(self._layout.shown)
         fields = [*self._in_values, *self._renamed]
-        return [*([self.key_name] if self._inference.has_keys else []), *(fields or ["value"])]
+        return [*([self.key_name] if self.has_keys else []), *(fields or ["value"])]
 
     @property
     def regular_columns(self) -> list[str]:
@@ -248,6 +250,11 @@ class TopicSource:
     def is_table(self) -> bool:
         """Whether only the latest record for each key is a row."""
         return self._layout.is_table
+
+    @property
+    def has_keys(self) -> bool:
+        """Whether any sampled record has a key."""
+        return self._inference.has_keys
 
     @property
     def has_registered_keys(self) -> bool:

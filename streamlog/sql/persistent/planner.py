@@ -104,8 +104,7 @@ class Planner:
             cluster=self._cluster,
             value_version=int(value_version) if isinstance(value_version, str) else None,
         )
-        if known is not None:  # Even without columns, a declaration states how to read the changes.
-            source.first_change = None
+        source.has_definition = known is not None
         if before is not None and source.registered is not None:
             version = before.found.get(name + _KEY_VERSION)
             source.registered.key_version = int(version) if isinstance(version, str) else None

@@ -1,12 +1,23 @@
-"""Warn when a query reads the changes of a database table as if they were its current rows."""
+"""Warn when a query reads the changes of a table as if they were its current rows.
+
+The changes of a database table have a header that marks updates and deletes. In a compacted topic, and in the
+output of a streams table, a record replaces the earlier one with its key.
+"""
 
 from __future__ import annotations
 
-from typing import Final
+from collections.abc import Container, Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from streamlog import pitfalls
+from streamlog.client.cluster.derived_topics import readable_config
+from streamlog.client.cluster.flow_registry import components
 from streamlog.client.rows import ResultWarning
 from streamlog.columns import Columns
+from streamlog.errors import StreamlogError
 from streamlog.files.change_headers import replaces_rows
 from streamlog.files.column_types import types_of
 from streamlog.sql import syntax
@@ -16,55 +27,109 @@ from streamlog.sql.formats import object_keys
 from streamlog.sql.parsing.tree_transforms import parts_of
 from streamlog.sql.persistent.catalogue.entries import quoted
 
+if TYPE_CHECKING:
+    from streamlog.client.cluster.cluster import Cluster
+
 _NAME: Final = "query-reads-history"
 _OF_HISTORY: Final = ("HEADERS", "ROWOFFSET", "ROWTIME", "LATEST_BY_OFFSET", "EARLIEST_BY_OFFSET")
 """The columns and functions which show that a query is meant to read changes."""
+_KEYS_MAX: Final = 100_000
+"""The number of keys whose updates are detected."""
 
 
 class RowHistory:
     """The check of one source of a query."""
 
-    def __init__(self, topic: TopicSource, source: syntax.TableReference, query: syntax.Query) -> None:
+    def __init__(
+        self, cluster: Cluster, topic: TopicSource, source: syntax.TableReference, query: syntax.Query
+    ) -> None:
         self._topic = topic
+        self.fields: set[str] = set()
+        """The parts of the records that `inspected` needs. It is empty if there is nothing to check."""
+        if topic.has_definition or source.is_topic or pitfalls.is_ignored(_NAME):
+            return
         names = (part.name for part in parts_of(query) if isinstance(part, (syntax.Name, syntax.Call)))
-        self.is_active = topic.first_change is not None and not (
-            source.is_topic
-            or pitfalls.is_ignored(_NAME)
-            or any(name.upper() in _OF_HISTORY for name in names)
-        )
-        """Whether `inspect` needs further records, with their headers."""
+        if any(name.upper() in _OF_HISTORY for name in names):
+            return
+        if topic.first_change is not None:
+            self.fields = {"headers"}
+        elif topic.has_keys and _holds_table(cluster, topic.name):
+            self.fields = {"key"}
 
     def inspect_all(self, table: str) -> None:
         """Read the topic up to its first update or delete, for the query of a new table."""
-        for part in self._topic.records() if self.is_active else ():
-            self.inspect(part, f"DROP TABLE {quoted(table)} DELETE TOPIC; ")
-            if not self.is_active:
+        parts = self._topic.records() if self.fields else ()
+        for _ in self.inspected(parts, f"DROP TABLE {quoted(table)} DELETE TOPIC; "):
+            if not self.fields:
                 return
 
-    def inspect(self, part: Columns, undo: str = "") -> None:
-        """Add a warning to the statement's result if one of these records updates or deletes rows."""
-        if not self.is_active or not any(map(replaces_rows, set(part.headers or ()))):
-            return
-        self.is_active, name = False, self._topic.name
-        subject, remedy = f"topic {name!r}", self._remedy(undo)
+    def inspected(self, parts: Iterable[Columns], undo: str = "") -> Iterator[Columns]:
+        """Yield the records, and add a warning to the statement's result if one updates or deletes rows."""
+        earlier_keys: set[bytes] = set()
+        for part in parts:
+            if self._replaces_rows(part, earlier_keys):
+                self._warn(undo)
+            yield part
+
+    def _replaces_rows(self, part: Columns, earlier_keys: set[bytes]) -> bool:
+        if "key" not in self.fields:
+            return "headers" in self.fields and any(map(replaces_rows, set(part.headers or ())))
+        keys = list(filter(None, part.keys or ()))
+        is_repeated = len(set(keys)) < len(keys) or not earlier_keys.isdisjoint(keys)
+        if len(earlier_keys) < _KEYS_MAX:
+            earlier_keys.update(keys)
+        return is_repeated
+
+    def _warn(self, undo: str) -> None:
+        self.fields, name = set(), self._topic.name
+        subject, remedy = f"topic {name!r}", None
+        if declaration := self._declaration():
+            remedy = (
+                f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(name)} {declaration}; "
+                f"for the history, write FROM TOPIC '{name}'"
+            )
         message = "rows were updated or deleted, and the query also reads their earlier versions"
         pitfalls.record(_NAME, subject, message, count=0, remedy=remedy)
         warn([ResultWarning(pitfalls.describe(_NAME, subject, message, remedy), 0, name)])
 
-    def _remedy(self, undo: str) -> str | None:
-        """Return the remedy with a complete declaration, if the topic has a single table with a primary key."""
+    def _declaration(self) -> str | None:
+        """Return the columns and options of CREATE TABLE, if the topic has a single table with a primary key."""
         topic = self._topic
-        key, headers = topic.first_change or (None, ())
-        keys = object_keys.key_names(key)
-        if not keys or not set(keys) <= set(topic.inferred_fields):
-            return None
         types = {name: str(type) for name, type in topic.inferred_fields.items()}
+        if topic.first_change is None:
+            return self._declaration_by_record_key(types)
+        key, headers = topic.first_change
+        keys = object_keys.key_names(key)
+        if not keys or not set(keys) <= set(types):
+            return None
         if declared := types_of(headers):
             types |= {name: f"DECIMAL{digits}" for name, digits in declared.digits.items()}
-        columns = ", ".join(
-            f"{quoted(name)} {type}{' PRIMARY KEY' * (name in keys)}" for name, type in types.items()
+        return _column_list(types, keys)
+
+    def _declaration_by_record_key(self, types: dict[str, str]) -> str | None:
+        topic = self._topic
+        key = {topic.key_name: "STRING"}
+        if types:
+            return _column_list(key | types, key)
+        if topic.value_columns:  # The values have a schema, or are log lines.
+            return None
+        values = (value for part in topic.records() for value in part.values or () if value)
+        try:
+            msgspec.json.decode(next(values, b""))
+        except (msgspec.DecodeError, ValueError):
+            return _column_list(key | {"value": "STRING"}, key) + " WITH (value_format='KAFKA')"
+        return _column_list(key | {"value": "ANY"}, key) + " WITH (wrap_single_value=false)"
+
+
+def _column_list(types: dict[str, str], keys: Container[str]) -> str:
+    columns = (f"{quoted(name)} {type}{' PRIMARY KEY' * (name in keys)}" for name, type in types.items())
+    return f"({', '.join(columns)})"
+
+
+def _holds_table(cluster: Cluster, topic: str) -> bool:
+    """Return whether a topic is compacted, or an application writes a table to it."""
+    with suppress(StreamlogError):  # The user may not be allowed to read the descriptions.
+        return "compact" in readable_config(cluster, topic).get("cleanup.policy", "") or any(
+            topic in component.tables for component in components(cluster).values()
         )
-        return (
-            f"For the current rows, repeat the statement after: {undo}CREATE TABLE {quoted(topic.name)} ({columns}); "
-            f"for the history, write FROM TOPIC '{topic.name}'"
-        )
+    return False

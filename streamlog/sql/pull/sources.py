@@ -274,7 +274,7 @@ class _Statement:
         table, is_table = self._sources[key]
         if isinstance(table, MaterializedTable):
             return table, is_table
-        history = RowHistory(table, source, self._query)
+        history = RowHistory(context.cluster, table, source, self._query)
         may_lack_fields = table.inferred_fields or (table.registered and table.registered.may_lack_fields)
         if not table.is_sample or not may_lack_fields:
             return Scan(table, history), is_table

@@ -140,7 +140,8 @@ def create_as(context: Context, text: str, part: ScriptStatement, parameters: Pa
     _make_topic(context, text, made, known, persistent.partitions, persistent.topics)
     for source in parts_of(made.query) if made.kind == "TABLE" else ():
         if isinstance(source, syntax.TableReference) and source.name and source.query is None:
-            RowHistory(context.planner.source(text, source), source, made.query).inspect_all(made.name)
+            history = RowHistory(context.cluster, context.planner.source(text, source), source, made.query)
+            history.inspect_all(made.name)
     return _start(context, made, entry, persistent, replacement)
 
 

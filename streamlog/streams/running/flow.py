@@ -38,6 +38,7 @@ def publish_flow(program: Program, plans: list[Subtopology]) -> None:
         group=program.name,
         inputs=tuple(input_topics(program)),
         outputs=tuple(topic for topic in program.outputs if topic != dead_letters),
+        tables=tuple(sorted(program.table_outputs)),
         dead_letters=dead_letters,
         internal=(*repartitions, *changelogs, stores_topic(program.name)),
         steps=tuple(steps),
