@@ -155,6 +155,7 @@ def locked_error(path: str, wants_to_share: bool = False) -> ClusterLockedError:
         process=owner.process,
         host=owner.host,
         listener=owner.listener,
+        is_shared=owner.shared,
     )
 
 

@@ -13,7 +13,7 @@ from streamlog.client.cluster.registry import MEMORY
 from streamlog.client.groups.error_policy import check_on_error
 from streamlog.client.suggestions import unknown_argument
 from streamlog.config.durations import Duration, duration_ms, in_unit_of
-from streamlog.errors import ConfigError, IllegalStateError
+from streamlog.errors import ClusterLockedError, ConfigError, IllegalStateError
 from streamlog.runtime import is_main_thread
 from streamlog.streams.hooks import Hooks
 from streamlog.streams.program import Options, Program
@@ -81,8 +81,9 @@ class Streams(SuggestsNames):
         Args:
             cluster: An open cluster, or a URL for `streamlog.connect`: a directory, `":memory:"` or
                 `"kafka://host:9092"`. A cluster that is opened from a URL is available as `app.cluster`, and
-                stays open until you close it or the process exits. A `":memory:"` cluster is also closed
-                once nothing refers to it, to the application or to a view of its stores.
+                stays open until you close it or the process exits. A directory is opened exclusively, unless
+                it is already shared. A `":memory:"` cluster is also closed once nothing refers to it, to the
+                application or to a view of its stores.
             name: The name of the application. It identifies the application's state and committed offsets.
                 Processes that use the same name share the work.
             exactly_once: Whether to commit output, state and offsets in one transaction. If false,
@@ -584,4 +585,9 @@ def _opened(cluster: object) -> Cluster | None:
             allowed="an open cluster, a directory, ':memory:', kafka://host:port",
         )
     url = fspath(cluster)
-    return None if url == MEMORY else connect(url)
+    try:
+        return None if url == MEMORY else connect(url)
+    except ClusterLockedError as error:
+        if not error.facts.get("is_shared"):
+            raise
+    return connect(url, shared=True)
