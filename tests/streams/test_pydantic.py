@@ -34,3 +34,18 @@ def test_pydantic_models_are_validated_and_work_in_every_step(way):
     assert last_values(found["slowest"]) == {"/": {"page": "/", "durationMs": 3}}
     assert last_values(found["counts"]) == {"/": 3}
     assert found["dead"] == [("k", {"page": "/", "durationMs": -1})]
+
+
+class Purchase(pydantic.BaseModel):
+    cents: int
+
+
+@pytest.mark.parametrize("way", ["all at once", "restarts"])
+def test_union_of_models_keeps_each_type(way):
+    def build(app):
+        events = app.stream("events", value=Visit | Purchase).repartition(3)
+        events.map(lambda event: type(event).__name__).to("kinds")
+        return ("kinds",)
+
+    script = [("events", value, "k", 0) for value in (b'{"page":"/","durationMs":1}', b'{"cents":5}')]
+    assert drive(build, script, way, {"events": 2})["kinds"] == [("k", "Visit"), ("k", "Purchase")]

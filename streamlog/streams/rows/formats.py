@@ -28,7 +28,7 @@ from functools import cached_property
 from itertools import chain
 from keyword import iskeyword
 from math import isfinite
-from typing import TYPE_CHECKING, Any, Final, Literal
+from typing import TYPE_CHECKING, Any, Final, Literal, get_origin
 
 import msgspec
 
@@ -539,8 +539,8 @@ def format_of(given: object, option: str, nonce: str) -> Format:
             return Format(given, _NAMED[given])
     elif isinstance(given, serde.Serde):
         return Format(given.name, given)
-    elif (isinstance(given, type) and given not in (str, int, bytes, dict, list, object)) or hasattr(
-        given, "__origin__"
+    elif (isinstance(given, type) and given not in (str, int, bytes, dict, list, object)) or get_origin(
+        given
     ):
         return _Json(given, nonce)
     serde.resolve_deserializer(given, option)  # raises unless it is a valid deserializer
