@@ -34,6 +34,7 @@ from streamlog.cli.opening import (
     writing,
 )
 from streamlog.cli.terminal import Terminal
+from streamlog.client.cluster.topic import Topic
 from streamlog.errors.wording import plural
 from streamlog.record import TopicPartition
 from streamlog.runtime import ThreadedRuntime
@@ -181,10 +182,22 @@ def _add_topic(parser: Parser) -> None:
     parser.add_argument(
         "--partitions",
         type=whole(1),
-        default=1,
         metavar="N",
         help="number of partitions if the topic is created (default 1)",
     )
+
+
+def _check_topic(topic: Topic, arguments: argparse.Namespace, terminal: Terminal) -> None:
+    """Warn if an existing topic differs from the one that the command was asked to measure."""
+    for flag, requested, actual in (
+        ("--partitions", arguments.partitions, len(topic)),
+        ("--replication-factor", arguments.replication_factor, len(topic[0].replicas)),
+    ):
+        if requested not in (None, actual):
+            terminal.warn(
+                f"streamlog: {flag} {requested} is ignored, because topic {topic.name!r} already exists with "
+                f"{flag} {actual}; pass another --topic"
+            )
 
 
 # -- produce ---------------------------------------------------------------------------------------
@@ -199,9 +212,10 @@ def run_produce(arguments: argparse.Namespace, terminal: Terminal) -> int:
     reject_internal(arguments.topic)
     with (
         writing(arguments, create=True, owner="if possible") as cluster,
-        topic_to_write(cluster, arguments, create=True),
+        topic_to_write(cluster, arguments, create=True) as topic,
         Interrupts() as interrupts,
     ):
+        _check_topic(topic, arguments, terminal)
         run = ProduceRun(arguments, terminal, interrupts)
         with terminal.progress("sending", arguments.records, "records") as progress:
             with cluster.producer(
@@ -418,9 +432,10 @@ def run_e2e(arguments: argparse.Namespace, terminal: Terminal) -> int:
     reject_internal(arguments.topic)
     with (
         writing(arguments, create=True, owner="if possible") as cluster,
-        topic_to_write(cluster, arguments, create=True),
+        topic_to_write(cluster, arguments, create=True) as topic,
         Interrupts() as interrupts,
     ):
+        _check_topic(topic, arguments, terminal)
         latencies = EndToEnd(cluster, arguments, terminal, interrupts).run()
     if terminal.json:
         terminal.document(

@@ -112,3 +112,13 @@ def test_errors(cli: Any) -> None:
     cli("perf", "e2e", "--record-size", "1").failed(2, "at least 8")
     cli("perf", "produce", "--record-size", "2000000", "--records", "1").failed(1, "max.message.bytes")
     assert cli("perf", bare=True).code == 2
+
+
+@pytest.mark.parametrize("command", ["produce", "e2e"])
+def test_partitions_that_an_existing_topic_lacks_are_reported(cli: Any, command: str) -> None:
+    run = ("perf", command, "--records", "10", "--sync", "off")
+    for flags in (["--partitions", "2"], ["--partitions", "2"], []):
+        assert "ignored" not in cli(*run, *flags).err
+    done = cli(*run, "--partitions", "8")
+    assert done.code == 0
+    assert "--partitions 8 is ignored, because topic 'perf' already exists with --partitions 2" in done.err
