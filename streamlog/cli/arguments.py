@@ -345,18 +345,19 @@ def add_config(parser: Parser, help: str, dest: str = "config") -> None:
     )
 
 
-class _SyncAction(argparse.Action):
-    """Stores `--sync`, and also sets `given_sync`, because only an explicit value must match the owner's."""
+class StoreGiven(argparse.Action):
+    """Stores an option, and also sets `given_NAME`, because only an explicit value must match what exists."""
 
     def __call__(self, parser: object, namespace: argparse.Namespace, value: Any, *_: object) -> None:
-        namespace.sync = namespace.given_sync = value
+        setattr(namespace, self.dest, value)
+        setattr(namespace, f"given_{self.dest}", value)
 
 
 def add_sync(parser: Parser) -> None:
     """Add `--sync`, which sets the durability of a command's writes."""
     parser.add_argument(
         "--sync",
-        action=_SyncAction,
+        action=StoreGiven,
         choices=SYNC_MODES,
         default="full",
         help="durability: full (default) survives a power loss; normal may lose the last commits in a power "

@@ -14,6 +14,7 @@ from typing import Any, Final
 from streamlog.cli.arguments import (
     Commands,
     Parser,
+    StoreGiven,
     add_command,
     add_family,
     add_replication,
@@ -181,7 +182,9 @@ def _add_topic(parser: Parser) -> None:
     )
     parser.add_argument(
         "--partitions",
+        action=StoreGiven,
         type=whole(1),
+        default=1,
         metavar="N",
         help="number of partitions if the topic is created (default 1)",
     )
@@ -190,7 +193,7 @@ def _add_topic(parser: Parser) -> None:
 def _check_topic(topic: Topic, arguments: argparse.Namespace, terminal: Terminal) -> None:
     """Warn if an existing topic differs from the one that the command was asked to measure."""
     for flag, requested, actual in (
-        ("--partitions", arguments.partitions, len(topic)),
+        ("--partitions", getattr(arguments, "given_partitions", None), len(topic)),
         ("--replication-factor", arguments.replication_factor, len(topic[0].replicas)),
     ):
         if requested not in (None, actual):
