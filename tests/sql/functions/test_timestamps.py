@@ -22,7 +22,7 @@ from streamlog.sql.functions.timestamps import (
 @pytest.mark.parametrize(
     ("text", "moment"),
     [
-        ("2026-01-05", date(2026, 1, 5)), ("2026/1/5", datetime(2026, 1, 5)),
+        ("2026-01-05", date(2026, 1, 5)), ("2026/1/5", date(2026, 1, 5)), ("5 Jan 2026", datetime(2026, 1, 5)),
         ("2026-01-05 10:00", datetime(2026, 1, 5, 10)),
         ("2026-01-05T10:00:01.5", datetime(2026, 1, 5, 10, 0, 1, 500_000)),
         ("2026-01-05 10:00:01,747", datetime(2026, 1, 5, 10, 0, 1, 747_000)),
