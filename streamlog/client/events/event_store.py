@@ -33,7 +33,7 @@ from streamlog.errors import (
 )
 from streamlog.format.batch import seal_columnar
 from streamlog.record import NO_TIMESTAMP, Headers, Record
-from streamlog.values.foreign_types import changed_class
+from streamlog.values.foreign_types import changed_class, is_pydantic
 
 if TYPE_CHECKING:
     from streamlog.client.backend import LogBackend
@@ -225,7 +225,9 @@ class EventStore(Generic[K, V]):
     def _batch(self, key: K, data: bytes, events: Iterable[V | Record[Any, V]]) -> Batch | None:
         """Encode the events as one batch, which makes them atomic. Return None if there are none."""
         if type(events) is not list and (
-            isinstance(events, _SINGLE_EVENTS) or not isinstance(events, Iterable)
+            isinstance(events, _SINGLE_EVENTS)
+            or is_pydantic(type(events))
+            or not isinstance(events, Iterable)
         ):
             raise SerializationError(
                 f"append() expects a list of events, not {type(events).__name__} {events!r:.80}; to append one "

@@ -251,6 +251,14 @@ def test_registered_schemas(cluster):
     assert values(accounts(cluster, value="schema").read("a")) == [{"cents": 1}]
 
 
+def test_single_pydantic_event_is_not_stored_as_its_fields(cluster):
+    paid = pytest.importorskip("pydantic").create_model("Paid", cents=(int, ...))(cents=5)
+    store = accounts(cluster)
+    with pytest.raises(SerializationError, match="put it in a list"):
+        store.append("a", paid)
+    assert store.last("a") is None
+
+
 def test_invalid_arguments_store_nothing(cluster):
     with pytest.raises(ConfigError, match="both writes and reads"):
         accounts(cluster, value=str.encode)
