@@ -63,6 +63,14 @@ def test_rows_that_are_newer_than_their_lookups_are_reported(cluster, first_id, 
     assert (enriched(cluster), warned()) == expected
 
 
+@pytest.mark.parametrize(("late_id", "expected"), [(0, ["rows-newer-than-events"]), (99, [])])
+def test_one_newer_row_is_reported_if_many_records_miss_it(cluster, late_id, expected):
+    send(cluster, "customers", [{"id": n} for n in range(1, 20)], "id", timestamp=500)
+    send(cluster, "customers", [{"id": late_id}], "id", timestamp=2_000)
+    send(cluster, "orders", [{"customer": n % 20} for n in range(500)], timestamp=1_000)
+    assert (enriched(cluster), warned()) == (475, expected)
+
+
 @pytest.mark.parametrize(
     ("build", "expected"),
     [

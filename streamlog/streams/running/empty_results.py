@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 LONG_GRACE_MS: Final = 3_600_000
 MANY_MISSES: Final = 10
-"""This many failed lookups are no coincidence, if they are also a tenth of all."""
+"""This many failed lookups are no coincidence, if they are a tenth of all or the table has their rows."""
 
 
 def explain_empty_results(subject: str, tasks: Collection[Task]) -> None:
@@ -40,7 +40,10 @@ def _check_lookups(subject: str, node: Node, samples: list[LookupSample]) -> Non
     are_many = misses >= MANY_MISSES and MANY_MISSES * misses >= lookups
     is_suspect = are_many or 2 * misses > lookups
     keys = sum(len(sample.missed_keys) for sample in samples)
-    if is_suspect and keys and 2 * sum(sample.count_rows() for sample in samples) >= keys:
+    early = [count for sample in samples for count in sample.early_lookups()]
+    explains_most = is_suspect and keys and 2 * len(early) >= keys
+    if explains_most or sum(early) >= MANY_MISSES:
+        misses = misses if explains_most else sum(early)
         tables = ", ".join(map(repr, sorted(topics_of(upstream_of(node.parents[1:])))))
         message = (
             f"{misses:,} of the first {plural(lookups, 'record')} found no row. The table has rows for their "

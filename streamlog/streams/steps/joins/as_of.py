@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING, Any, Final
@@ -28,19 +29,23 @@ class LookupSample:
     def __init__(self, table: AsOf) -> None:
         self._table = table
         self.lookups = self.misses = 0
-        self.missed_keys: set[bytes] = set()
+        self.missed_keys: Counter[bytes] = Counter()
+        """The number of failed lookups of each sampled key."""
 
     def add(self, keys: Sequence[bytes | None], rows: Sequence[Value]) -> None:
         """Count lookups, given the row that each one found, until the sample is complete."""
         if self.lookups < SAMPLED_LOOKUPS:
             missed = [key for key, row in zip(keys, rows, strict=True) if row is None and key is not None]
             self.lookups, self.misses = self.lookups + len(keys), self.misses + len(missed)
-            self.missed_keys.update(missed[: SAMPLED_KEYS - len(self.missed_keys)])
+            for key in missed:
+                if key in self.missed_keys or len(self.missed_keys) < SAMPLED_KEYS:
+                    self.missed_keys[key] += 1
 
-    def count_rows(self) -> int:
-        """Return how many of the missed keys have a row by now."""
+    def early_lookups(self) -> list[int]:
+        """Return the number of failed lookups of each missed key that has a row by now."""
         keys = list(self.missed_keys)
-        return sum(row is not None for row in self._table.values(keys, range(len(keys)), None))
+        rows = self._table.values(keys, range(len(keys)), None) if keys else []
+        return [self.missed_keys[key] for key, row in zip(keys, rows, strict=True) if row is not None]
 
 
 class AsOf:
