@@ -13,7 +13,11 @@ from streamlog.values.times import parse_timestamp
 SAMPLE_VALUES: Final = 32
 _DATE_ORDERS: Final = ("dmy", "mdy")
 _is_number: Final = re.compile(r"-?\d+(\.\d+)?").fullmatch
-_may_be_date: Final = re.compile(r"\d\d?[-/ ]|\d\d?\. ?\d\d?\. ?\d{4}|\d{4}[/.]|[A-Za-z]{3,9}[.,]? \d").match
+_may_be_date: Final = re.compile(
+    r"\d\d?([-/]\d|\. ?\d\d?\. ?\d{4})|\d{4}[/.]"
+    r"|(\d\d?[-/ ])?(jan|feb|ma[ry]|apr|ju[nl]|aug|sep|oct|nov|dec|mon|tue|wed|thu|fri|sat|sun)[a-z]*[-/., ]+\d",
+    re.IGNORECASE,
+).match
 """A fast test that rejects ISO 8601, version numbers and most other text."""
 
 
@@ -30,7 +34,7 @@ def check_text_order(subject: object, *columns: Sequence[object]) -> None:
             if type(value) is str and _is_number(value):
                 strings.append(value)
             elif value is not None:
-                if type(value) is str and is_non_iso_date(value):
+                if type(value) is str and _may_be_date(value):
                     _check_dates(subject, columns)
                 return
     for lower, higher in pairwise(sorted(strings)):
