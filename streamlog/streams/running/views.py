@@ -42,8 +42,9 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
     each access returns the current state. To copy a store that is being updated, use `dict(store.items())`,
     which reads it only once. The values that it returns are copies, so changing them does not affect the store.
 
-    A windowed store has one entry for each window of a key. Look up its keys with `windows`. If several
-    partitions hold the same key, iteration yields it for each, and a lookup uses the lowest partition.
+    A windowed store has one entry for each window of a key. Look up its keys with `windows`, and copy it with
+    `list(store.items())`, because a dict would keep only one window of each key. If several partitions hold the
+    same key, iteration yields it for each, and a lookup uses the lowest partition.
 
     Every access raises `IllegalStateError` if the application has never run, or has failed in the background.
 
@@ -94,7 +95,7 @@ class StoreView(SuggestsNames, Mapping[Any, Any], metaclass=_MappingType):
         """Return a key's value without copying it, or `_MISSING`."""
         if self._spec.windows is not None:
             raise ConfigError(
-                f"store {self._spec.name!r} has windows; use windows({key!r}) or items()",
+                f"store {self._spec.name!r} has windows; use windows({key!r}), or list(store.items()) for all keys",
                 option="key",
                 value=repr(key),
                 allowed="store.windows(key, since=..., until=...)",
