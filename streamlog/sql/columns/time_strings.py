@@ -43,14 +43,13 @@ def normalized_time(value: SqlValue) -> SqlValue:
     """Normalize the timestamp that a string starts with. Return any other value unchanged."""
     if not isinstance(value, str):
         return value
+    has_time = len(value) > _DATE_CHARS
+    if has_time and _WHOLE_SECONDS.fullmatch(value):
+        return value.removesuffix("Z")
     if value[4:5] != "-":
         check_compared_string(value)
         return value
-    if len(value) <= _DATE_CHARS:
-        return value
-    if _WHOLE_SECONDS.fullmatch(value):
-        return value.removesuffix("Z")
-    if (match := _ISO.match(value)) is None or match[2] is None:
+    if not has_time or (match := _ISO.match(value)) is None or match[2] is None:
         return value
     day, hour, minute, second, fraction, offset = match.groups("00")
     text = f"{day}T{hour}:{minute}:{second}"
