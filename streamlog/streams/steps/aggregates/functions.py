@@ -125,7 +125,7 @@ class _Min(Aggregate):
     """The function that selects the value to keep."""
 
     def gather(self, values: list[Value]) -> Partial:
-        if type(values[0]) is str:
+        if type(values[0]) is str and len(values) > 1:
             check_text_order(self, values)
         return self.choose(values)
 
