@@ -37,6 +37,7 @@ def test_program_can_be_imported_while_its_directory_is_shared(tmp_path):
             assert read_store(tmp_path).stdout.strip() == "2"
 
 
+@pytest.mark.exclusive("a guest's directory is always shared")
 def test_unused_directory_is_opened_exclusively(tmp_path):
     with Streams(tmp_path, "shop").cluster:
         assert "ClusterLockedError" in read_store(tmp_path).stderr
